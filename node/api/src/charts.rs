@@ -33,7 +33,7 @@ pub struct ChartRequest {
     pub time: Option<ChartTime>,
     /// Only the messages of this stream. The empty text is the default stream.
     pub stream: Option<String>,
-    /// `device`, or a device field such as `tags.site`. Default: one line, or for a single device one for each stream
+    /// `device`, `model`, or a twin path such as `tags.site`. Default: one line, or for a single device one for each stream
     /// and SenML sensor that has the field.
     pub group_by: Option<String>,
     /// The most lines of a chart: default 16, up to 50, or up to 5000 without points.

@@ -10,6 +10,7 @@ mod checkpoint;
 mod cleanup;
 mod columns;
 mod completeness;
+mod coverage;
 mod deletions;
 mod device_index;
 mod error;
@@ -41,6 +42,7 @@ mod verification;
 mod worker;
 
 pub use columns::ColumnEdit;
+pub use coverage::RangeCoverage;
 pub use deletions::{DeletionState, ErasedRows, ErasureScope, ExpiredErasures};
 pub use error::{describe_call_error, ArchiveError};
 pub use health::ArchiveProblems;

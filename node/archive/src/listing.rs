@@ -78,7 +78,7 @@ impl TableSnapshot {
 }
 
 /// Extends a range to whole days, until no file lies partly within it.
-fn whole_files(files: &FileMap, mut time_ms: RangeInclusive<i64>) -> RangeInclusive<i64> {
+pub(crate) fn whole_files(files: &FileMap, mut time_ms: RangeInclusive<i64>) -> RangeInclusive<i64> {
     let start_of = |time: i64| day(time).saturating_mul(DAY_MS as i64);
     let whole_days = |first: i64, last: i64| start_of(first)..=start_of(last).saturating_add_unsigned(DAY_MS - 1);
     loop {

@@ -240,6 +240,19 @@ impl Archive {
         Ok(times)
     }
 
+    /// The rows that the records have in the table `telemetry`, also without an archive.
+    pub fn message_rows(
+        &self,
+        tenant: TenantId,
+        records: Vec<TelemetryRecord>,
+    ) -> Result<Vec<worker_protocol::row::MessageRow>> {
+        let (policies, mut rows) = (self.tenant(tenant)?.policies()?, Vec::new());
+        for record in records {
+            policies.expand(record, |message| rows.push(message.row));
+        }
+        Ok(rows)
+    }
+
     /// All telemetry that was acknowledged before the call.
     pub async fn snapshot(&self, tenant: TenantId) -> Result<TableSnapshot> {
         TableSnapshot::take(self.tenant(tenant)?).await

@@ -28,7 +28,7 @@ use crate::tenant::TenantArchive;
 pub struct TableSnapshot {
     pub(crate) archive: Arc<TenantArchive>,
     pub(crate) manifest: Arc<Manifest>,
-    policies: Arc<PolicySet>,
+    pub(crate) policies: Arc<PolicySet>,
     extents: BTreeMap<ShardId, FeedExtent>,
     pub(crate) deletions: Arc<PendingDeletions>,
     _lease: Arc<ReaderLease>,

@@ -171,6 +171,13 @@ impl PolicySet {
         Some(self.at(policy)).filter(|policy| (time as u64).saturating_add(policy.history_keep_ms()) <= now_ms)
     }
 
+    /// The policies that keep nothing for `age_ms`, with their longest retention.
+    pub fn expiring_within(&self, age_ms: u64) -> Vec<(String, u64)> {
+        let longest = |policy: &RetentionPolicy| policy.rollups.values().copied().fold(policy.keep_ms, u64::max);
+        let expiring = self.policies.iter().filter(|policy| longest(policy) < age_ms);
+        expiring.map(|policy| (policy.name.clone(), longest(policy))).collect()
+    }
+
     pub fn rollup_widths(&self) -> impl Iterator<Item = u64> + '_ {
         self.policies.iter().flat_map(|policy| policy.rollups.keys().copied())
     }

@@ -1,0 +1,71 @@
+//! Describes what the archive has of a time range, so that a query can choose between messages and rollups.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use worker_protocol::file::DataFile;
+use worker_protocol::rollup_sources::{overlapping_days, RollupSources};
+
+use crate::completeness::expired_values;
+use crate::listing::whole_files;
+use crate::snapshot::TableSnapshot;
+
+#[derive(Clone, Debug, Default)]
+pub struct RangeCoverage {
+    /// The numbers in the raw files of the range's days.
+    pub message_values: u64,
+    /// The widths of the rollups that have every value of the range, each with the number of rows that it reads.
+    pub complete_rollups: BTreeMap<u64, u64>,
+    /// Set if rollups have values of the range whose messages have expired. No such message is later.
+    pub expired_until_ms: Option<i64>,
+    /// The policies that keep neither messages nor rollups for the whole range, with their longest retention.
+    pub expiring_policies: Vec<(String, u64)>,
+}
+
+impl TableSnapshot {
+    pub fn coverage(&self, times: Range<i64>) -> RangeCoverage {
+        let (all, now_ms) = (&self.manifest.files, self.archive.now_ms());
+        let files = all.overlapping(whole_files(all, times.start..=times.end - 1));
+        let files = Vec::from_iter(
+            files
+                .map(|file| &**file)
+                .filter(|file| !self.deletions.hides_file(file)),
+        );
+        let raw = files.iter().filter(|file| file.every_ms.is_none());
+        let mut coverage = RangeCoverage {
+            message_values: raw.map(|file| file.stats.values).sum(),
+            expiring_policies: self.policies.expiring_within(now_ms.saturating_sub(times.start as u64)),
+            ..RangeCoverage::default()
+        };
+        for group in overlapping_days(files.iter().copied()) {
+            let is_hidden = group.iter().any(|file| self.deletions.has_expired(file));
+            if is_hidden || expired_values(&group).values().any(|count| *count > 0) {
+                let end = |file: &&DataFile| file.stats.time_max + file.every_ms.unwrap_or(1) as i64;
+                let end = group.iter().map(end).max().unwrap_or(0);
+                let keep_ms = self.policies.named(&group[0].policy).map(|policy| policy.keep_ms(None));
+                let kept_from = keep_ms.map_or(0, |keep_ms| now_ms.saturating_sub(keep_ms) as i64);
+                // A policy that keeps even the oldest of these rows has been extended since they expired.
+                let until = if kept_from > group[0].stats.time_min {
+                    end.min(kept_from)
+                } else {
+                    end
+                };
+                coverage.expired_until_ms = coverage
+                    .expired_until_ms
+                    .max(Some(until).filter(|it| *it > times.start));
+            }
+        }
+        let stored = files.iter().filter_map(|file| file.every_ms);
+        let widths = BTreeSet::from_iter(stored.chain(self.policies.rollup_widths()));
+        for &width in &widths {
+            let sources = RollupSources::choose(files.iter().copied(), width);
+            let rows = files.iter().filter(|file| sources.contains(file));
+            let rows = rows.map(|file| file.every_ms.map_or(file.stats.values, |_| file.stats.rows));
+            let is_last_resort = coverage.complete_rollups.is_empty() && widths.last() == Some(&width);
+            if sources.incomplete_policies.is_empty() || is_last_resort {
+                coverage.complete_rollups.insert(width, rows.sum());
+            }
+        }
+        coverage
+    }
+}

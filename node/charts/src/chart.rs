@@ -1,0 +1,270 @@
+//! Builds the charts of a query from the scans of one source.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use node_api::charts::{ChartList, ChartOmission, ChartOmissionKind, ChartView};
+
+use crate::buckets::ChartBuckets;
+use crate::fields::{field_of, stored_paths};
+use crate::lines::LineLayout;
+use crate::members::ChartMembers;
+use crate::plan::ReadPlan;
+use crate::query::{ChartGrouping, ChartQuery};
+use crate::scan::{ChartSource, Scan, ScanDetail, ScanKeys, ScanRow, StoredPath, ValueStats, CELLS_MAX};
+use crate::summary::FieldSummary;
+use crate::{counted, duration_text, omission, time_text, ChartError};
+
+/// With more paths, a cheaper scan first finds those that the devices send.
+const SUMMARIZED_PATHS_MAX: usize = 16;
+const FIELDS_MAX: usize = 2_000;
+
+/// Also returns the devices that have values, but are not selected.
+pub async fn build(
+    source: &ChartSource<'_>,
+    query: &ChartQuery,
+    members: &ChartMembers,
+) -> Result<(ChartList, BTreeSet<String>), ChartError> {
+    // A total needs a row for each device and bucket.
+    let series = if query.is_total() {
+        members.groups.len() * (query.fields.len().max(1) + 1)
+    } else {
+        1
+    };
+    let buckets = query.buckets(CELLS_MAX / 2 / series.max(1))?;
+    let mut builder = ChartBuilder {
+        source,
+        query,
+        members,
+        plan: ReadPlan::new(query, &buckets, source.coverage()),
+        buckets,
+    };
+    let (all, scanned) = builder.find_fields().await?;
+    let page = query.page.start.min(all.len())..query.page.end.min(all.len());
+    let (paths, rows) = match scanned {
+        Some(scanned) => scanned,
+        None => builder.summarize(stored_paths(&all[page.clone()])).await?,
+    };
+    let summaries = Vec::from_iter(
+        all[page.clone()]
+            .iter()
+            .map(|field| builder.summary(field, &paths, &rows)),
+    );
+    let layouts = builder.layouts(&summaries);
+    let drawn = stored_paths(&all[page.clone()]);
+    let points = builder.read_points(&drawn, &rows, &summaries, &layouts).await?;
+
+    let mut list = ChartList {
+        from: time_text(query.range.from.0 as i64),
+        to: time_text(query.range.to.0 as i64),
+        step: duration_text(builder.buckets.step_ms),
+        time_zone: query.zone.name().to_owned(),
+        fields: members.catalog.describe(&all),
+        omissions: source.omissions(),
+        ..ChartList::default()
+    };
+    for (field, path) in list.fields.iter_mut().zip(&all) {
+        field.sql = source.field_sql(path);
+    }
+    for (index, (summary, field)) in summaries.iter().zip(&list.fields[page.clone()]).enumerate() {
+        let (layout, [highest, lowest]) = (&layouts[index.min(layouts.len() - 1)], summary.extremes());
+        let omitted = layout.omitted.clone();
+        list.omissions
+            .extend(omitted.map(|text| omission(ChartOmissionKind::Lines, Some(&field.path), text)));
+        list.omissions
+            .extend(summary.omissions(&field.path, layout.is_by_source));
+        list.charts.push(ChartView {
+            field: field.clone(),
+            lines: layout.lines(query.aggregate, summary, &builder.buckets, &drawn, &points),
+            latest: summary.latest(),
+            highest,
+            lowest,
+        });
+    }
+    list.omissions.extend(builder.rollup_omission(&drawn));
+    if page.len() < all.len() {
+        let message = format!(
+            "Only {} of {} have a chart.",
+            page.len(),
+            counted(all.len() as u64, "field")
+        );
+        list.omissions.push(omission(ChartOmissionKind::Fields, None, message));
+    }
+    let streams = BTreeSet::from_iter(summaries.iter().flat_map(|summary| summary.streams.iter().copied()));
+    list.streams = streams.into_iter().map(str::to_owned).collect();
+    let others = summaries.iter().flat_map(|summary| &summary.others);
+    Ok((list, others.map(|id| (*id).to_owned()).collect()))
+}
+
+struct ChartBuilder<'a> {
+    source: &'a ChartSource<'a>,
+    query: &'a ChartQuery,
+    members: &'a ChartMembers,
+    buckets: ChartBuckets,
+    plan: ReadPlan,
+}
+
+/// The paths of a scan by device, and its rows.
+type DeviceScan = (Vec<StoredPath>, Vec<ScanRow>);
+
+impl ChartBuilder<'_> {
+    /// All fields of the query. If finding them took a full scan by device, it returns that too.
+    async fn find_fields(&mut self) -> Result<(Vec<Vec<String>>, Option<DeviceScan>), ChartError> {
+        let (query, members) = (self.query, self.members);
+        if !query.fields.is_empty() {
+            return Ok((query.fields.clone(), None));
+        }
+        let mut fields = members.catalog.declared();
+        if !query.names_devices() && !members.catalog.models.is_empty() {
+            return Ok((fields, None));
+        }
+        let paths = self.source.paths(query.names_devices());
+        let is_full = paths.len() <= SUMMARIZED_PATHS_MAX && !query.page.is_empty();
+        let (paths, rows) = if is_full {
+            self.summarize(paths).await?
+        } else {
+            let lines = BTreeMap::from_iter(members.groups.keys().map(|id| (id.as_str(), 0)));
+            let scan = Scan {
+                paths: &paths,
+                keys: ScanKeys::Lines(&lines),
+                detail: ScanDetail::Counts,
+                buckets: None,
+                components: None,
+            };
+            let rows = if lines.is_empty() {
+                Vec::new()
+            } else {
+                self.plan.choose_and_read(self.source, scan, |_| true).await?
+            };
+            (paths, rows)
+        };
+        let mut sent = BTreeMap::<Vec<String>, ValueStats>::new();
+        for row in rows
+            .iter()
+            .filter(|row| !is_full || members.group(&row.key.device).is_some())
+        {
+            for (position, stats) in &row.values {
+                let field = field_of(&row.key.component, &paths[*position]);
+                sent.entry(field).or_default().merge(stats);
+            }
+        }
+        let is_text = |path: &[String]| members.catalog.find(path).is_some_and(|field| field.schema == "string");
+        sent.retain(|path, stats| stats.count > 0 && !is_text(path) && !fields.contains(path));
+        fields.extend(sent.into_keys().take(FIELDS_MAX));
+        Ok((fields, is_full.then_some((paths, rows))))
+    }
+
+    /// A fleet's scan covers all devices, which avoids a join and shows whether deleted ones have values.
+    async fn summarize(&mut self, paths: Vec<StoredPath>) -> Result<DeviceScan, ChartError> {
+        let (query, members) = (self.query, self.members);
+        let named = Vec::from_iter(members.groups.keys().map(String::as_str));
+        let needs_latest = query.names_devices() || query.is_total();
+        let scan = Scan {
+            paths: &paths,
+            keys: if query.names_devices() {
+                ScanKeys::Devices(&named)
+            } else {
+                ScanKeys::AllDevices
+            },
+            detail: if needs_latest {
+                ScanDetail::Latest
+            } else {
+                ScanDetail::Aggregates
+            },
+            buckets: None,
+            components: None,
+        };
+        let is_member = |row: &ScanRow| members.group(&row.key.device).is_some();
+        let rows = self.plan.choose_and_read(self.source, scan, is_member).await?;
+        Ok((paths, rows))
+    }
+
+    /// A rule reads `body.t` also in the messages of components. So does its chart, if the devices have no other `t`.
+    fn summary<'r>(&self, field: &'r [String], paths: &[StoredPath], rows: &'r [ScanRow]) -> FieldSummary<'r> {
+        let summary = FieldSummary::new(field, false, self.members, paths, rows);
+        let is_unknown = summary.devices.is_empty() && self.members.catalog.find(field).is_none();
+        if is_unknown && self.query.names_devices() {
+            FieldSummary::new(field, true, self.members, paths, rows)
+        } else {
+            summary
+        }
+    }
+
+    /// One for each chart, or one for all.
+    fn layouts<'r>(&self, summaries: &[FieldSummary<'r>]) -> Vec<LineLayout<'r>> {
+        let (query, all) = (self.query, summaries.iter());
+        match query.grouping {
+            ChartGrouping::Device => all.map(|summary| LineLayout::of_devices(query, summary)).collect(),
+            ChartGrouping::None if query.names_devices() && self.members.groups.len() == 1 => {
+                all.map(|summary| LineLayout::of_sources(query, summary)).collect()
+            }
+            _ => vec![LineLayout::of_groups(query, self.members, summaries)],
+        }
+    }
+
+    async fn read_points(
+        &self,
+        paths: &[StoredPath],
+        by_device: &[ScanRow],
+        summaries: &[FieldSummary<'_>],
+        layouts: &[LineLayout<'_>],
+    ) -> Result<Vec<ScanRow>, ChartError> {
+        let query = self.query;
+        let devices = BTreeSet::from_iter(layouts.iter().flat_map(|layout| layout.devices.keys().copied()));
+        if devices.is_empty() || !query.has_points() {
+            return Ok(Vec::new());
+        }
+        // Each SenML device can have a component of its own, which must not multiply the rows.
+        let mut components = BTreeSet::from_iter(by_device.iter().map(|row| row.key.component.as_str()));
+        components.retain(|component| {
+            let differs = |it: &FieldSummary<'_>| paths.iter().any(|path| it.has(component, path) != it.has("", path));
+            summaries.iter().any(differs)
+        });
+        let (devices, components) = (Vec::from_iter(devices), Vec::from_iter(components));
+        let is_by_device = query.is_total() || query.names_devices() || matches!(query.grouping, ChartGrouping::Device);
+        let scan = Scan {
+            paths,
+            keys: if is_by_device {
+                ScanKeys::Devices(&devices)
+            } else {
+                ScanKeys::Lines(&layouts[0].devices)
+            },
+            detail: if query.is_total() {
+                ScanDetail::Latest
+            } else {
+                ScanDetail::Aggregates
+            },
+            buckets: Some(&self.buckets),
+            components: (!is_by_device).then_some(&components[..]),
+        };
+        self.plan.read(self.source, scan).await
+    }
+
+    fn rollup_omission(&self, paths: &[StoredPath]) -> Option<ChartOmission> {
+        let expired = self.source.coverage()?.expired_until_ms;
+        let Some(rollup) = &self.plan.rollup else {
+            let message = format!(
+                "Some messages from before {} have expired. Their rollups need a longer range and the device time.",
+                time_text(expired?)
+            );
+            return Some(omission(ChartOmissionKind::History, None, message));
+        };
+        let width = rollup
+            .rollup_ms
+            .filter(|_| paths.iter().any(|path| self.plan.rolled.contains(path)))?;
+        let is_aligned = !self.query.has_points() || self.buckets.is_aligned_to(width);
+        let width = duration_text(width);
+        let mut message = match expired {
+            Some(until) => format!(
+                "Messages from before {} have expired, so those readings come from whole rollup buckets of {width}, \
+                 which lack booleans and numbers sent as text.",
+                time_text(until)
+            ),
+            None if is_aligned => return None,
+            None => format!("The readings come from rollup buckets of {width}."),
+        };
+        if !is_aligned {
+            message.push_str(" A rollup bucket that spans several points counts in the first of them.");
+        }
+        Some(omission(ChartOmissionKind::Resolution, None, message))
+    }
+}
