@@ -5,8 +5,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::time::Timestamp;
 
+/// Every time zone's days begin on a quarter-hour.
+pub const QUARTER_MS: u64 = 900_000;
 pub const HOUR_MS: u64 = 3_600_000;
 pub const DAY_MS: u64 = 24 * HOUR_MS;
+
+/// Quarter-hours since 1970.
+pub fn quarter_of(at: Timestamp) -> u32 {
+    (at.0 / QUARTER_MS).min(1 << 31) as u32
+}
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeviceActivity {
@@ -28,6 +35,10 @@ pub struct DeviceUsage {
     pub retained_messages: u64,
     /// Payload bytes. An expired message is subtracted at the average size.
     pub retained_bytes: u64,
+    /// The [`quarter_of`] the last activity; 0 for none. It is stored after the other fields, from
+    /// [`crate::level::Level::DEVICE_COUNTS`] on.
+    #[serde(skip)]
+    pub active_quarter: u32,
 }
 
 impl DeviceUsage {

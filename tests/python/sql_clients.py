@@ -12,6 +12,7 @@ from sql_cluster import START, SqlCluster, failure, fetch
 from sql_queries import GRAFANA_COLUMNS, GRAFANA_PANELS, GRAFANA_TABLES
 
 TABLES = ["alarms", "devices", "job_executions", "telemetry", "telemetry_1d", "telemetry_1h", "telemetry_6h", "usage"]
+TABLES += ["usage_1d", "usage_1mo"]
 
 
 def run(cluster: SqlCluster, *command: str) -> str:

@@ -28,7 +28,7 @@ CLAIMS = {
     "consumer offsets": ["GroupOffsets"],
     "dead letters": ["DeadLetterSummary", "DeadLetterHeader", "DeadLetterRecord"],
     "audit log": ["AuditRecord", "AuditHead", "CatalogAuditRecord", "CatalogAuditHead"],
-    "usage": ["MeteringEnabled", "UsageHead", "UsageReading"],
+    "usage": ["MeteringEnabled", "UsageHead", "UsageReading", "UsageQuarter", "UsageDay"],
     "SLO counts": ["SloHead", "SloInterval"],
     "archived history": ["ManifestHead", "ManifestRecord", "archive"],
     "erasures": ["Erasure"],

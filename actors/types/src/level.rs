@@ -172,6 +172,8 @@ impl Level {
     pub const MODEL_ADOPTION: Self = Self(3);
     /// SLOs keep the counts of earlier definitions and of each quarter of an hour, and nodes read them for a period.
     pub const SLO_PERIODS: Self = Self(3);
+    /// Shards meter usage by the quarter-hour, and count active and registered devices.
+    pub const DEVICE_COUNTS: Self = Self(3);
     /// The highest level that this binary supports.
     pub const MAX_SUPPORTED: Self = Self(3);
 

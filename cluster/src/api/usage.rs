@@ -50,13 +50,18 @@ impl UsageCounts {
         *self = self.combine(other, i64::saturating_add);
     }
 
+    /// The inverse of [`Self::add`].
+    pub(crate) fn minus(&self, other: &Self) -> Self {
+        self.combine(other, i64::wrapping_sub)
+    }
+
     /// The usage between two running totals.
     #[must_use]
     pub fn since(&self, earlier: &Self) -> Self {
         Self {
             stored_bytes: self.stored_bytes,
             archive_bytes: self.archive_bytes,
-            ..self.combine(earlier, i64::wrapping_sub)
+            ..self.minus(earlier)
         }
     }
 
@@ -90,11 +95,54 @@ pub enum UsageEvent {
     },
 }
 
+/// The usage and the devices of one period (`docs/adr/0152`).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PeriodUsage {
+    pub counts: UsageCounts,
+    /// Distinct devices, including deleted ones.
+    pub active_devices: i64,
+    /// At the end of the period.
+    pub registered_devices: i64,
+    pub lacks_active_devices: bool,
+    pub lacks_registered_devices: bool,
+    /// An end of the period was moved to the start of its UTC hour, because that time was metered only by the hour.
+    pub is_rounded: bool,
+    /// Not zero in the sum of all shards if resharding had copied only some of them at the end of the period.
+    pub split_balance: i64,
+}
+
+impl PeriodUsage {
+    /// Adds the same period of another shard.
+    pub fn add(&mut self, other: &Self) {
+        self.counts.add(&other.counts);
+        self.active_devices += other.active_devices;
+        self.registered_devices += other.registered_devices;
+        self.lacks_active_devices |= other.lacks_active_devices;
+        self.lacks_registered_devices |= other.lacks_registered_devices;
+        self.is_rounded |= other.is_rounded;
+        self.split_balance = self.split_balance.wrapping_add(other.split_balance);
+    }
+
+    /// `None` if the exact number is unknown, as for [`Self::registered`].
+    pub fn active(&self) -> Option<i64> {
+        (!self.lacks_active_devices && self.split_balance == 0).then_some(self.active_devices.max(0))
+    }
+
+    pub fn registered(&self) -> Option<i64> {
+        (!self.lacks_registered_devices && self.split_balance == 0).then_some(self.registered_devices)
+    }
+
+    /// Whether there is neither usage nor a known device.
+    pub fn is_empty(&self) -> bool {
+        self.counts == UsageCounts::default() && self.active().max(self.registered()).unwrap_or(0) == 0
+    }
+}
+
 /// The usage of some tenants in consecutive periods.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct UsageReport {
+pub struct UsageReport<Period = PeriodUsage> {
     /// By tenant and index of the period. Periods without usage are omitted.
-    pub periods: BTreeMap<(TenantId, u32), UsageCounts>,
+    pub periods: BTreeMap<(TenantId, u32), Period>,
     /// The end of the upgrade that enabled metering, if devices existed before it.
     pub counted_since: Option<Timestamp>,
     pub missing_shards: BTreeSet<ShardId>,

@@ -76,6 +76,8 @@ pub enum ShardCommand {
         tenant: TenantId,
         changes: crate::api::ConflictChanges,
     },
+    /// Includes `EnableMetering`. Requires [`actors::level::Level::DEVICE_COUNTS`].
+    EnableDeviceCounts(Timestamp),
 }
 
 impl ShardCommand {
@@ -100,6 +102,7 @@ impl ShardCommand {
             Self::Usage { tenant, .. } | Self::Slo { tenant, .. } | Self::Conflicts { tenant, .. } => Some(*tenant),
             Self::EnableFeeds
             | Self::EnableMetering(_)
+            | Self::EnableDeviceCounts(_)
             | Self::ExpireSessions { .. }
             | Self::Archive(_)
             | Self::Outbox(_) => None,

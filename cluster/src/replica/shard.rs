@@ -171,7 +171,10 @@ impl LocalShard<'_> {
 
     /// Proposes nothing if the shard is already metered.
     pub async fn enable_metering(&self, at: Timestamp) -> Result<bool, CallError> {
-        Ok(self.shared().is_metered() || self.change(ShardCommand::EnableMetering(at)).await?)
+        match self.shared().metering_step(self.cluster.level(), at) {
+            Some(step) => self.change(step).await,
+            None => Ok(true),
+        }
     }
 
     /// The tenants whose stored usage needs a [`UsageEvent::Heartbeat`].

@@ -58,8 +58,8 @@ use super::spellings::{FindSpellings, IdSpellings};
 use super::stamps::{StampCall, StampReply};
 use super::unevaluated::CountUnevaluated;
 use super::usage::{
-    DeviceUsagePage, NodeSliSample, ReadDeviceUsage, ReadSloStatus, ReadSloTotals, ReadUsage, RecordUsage, SampleSlis,
-    ScanDeviceUsage,
+    DeviceUsagePage, NodeSliSample, ReadDeviceUsage, ReadSloStatus, ReadSloTotals, ReadUsage, ReadUsageWithDevices,
+    RecordUsage, SampleSlis, ScanDeviceUsage,
 };
 use super::{NodeRequest, RequestService};
 use crate::admin::{AdminRejection, AnyAdminResponse};
@@ -202,6 +202,7 @@ requests! {
     GetErasureVersion,
     ScanChildren,
     ScanMirrors,
+    ReadUsageWithDevices,
     SortDevices,
     ReadDevices,
     ReadSloTotals,
@@ -265,7 +266,7 @@ one_of! {
         FormerDevices(FormerDevices),
         Security(NodeSecurityReport),
         ModuleList(ModuleList),
-        MeteredUsage(UsageReport),
+        MeteredUsage(UsageReport<crate::api::UsageCounts>),
         DeviceUsage(DeviceUsagePage),
         Slis(NodeSliSample),
         UsageByDevice(BTreeMap<actors::id::DeviceId, actors::usage::DeviceUsage>),
@@ -282,6 +283,7 @@ one_of! {
         StoredTelemetry(StoredTelemetryPage),
         Children(ChildPage),
         SloTotals(Vec<Vec<crate::slo::history::SloTotals>>),
+        UsageWithDevices(UsageReport),
         Sorted(SortedPage),
     }
 }

@@ -14,7 +14,7 @@ use super::feed::propose;
 use super::protocol::RequestRejection;
 use super::service::barrier;
 use super::{NodeRequest, RequestService};
-use crate::api::{DeviceUsageRow, UsageEvent, UsageReport, LABEL_BYTES_MAX};
+use crate::api::{DeviceUsageRow, UsageCounts, UsageEvent, UsageReport, LABEL_BYTES_MAX};
 use crate::feed::ShardCommand;
 use crate::keys::KeySpace;
 use crate::raft::machine::GroupShared;
@@ -54,6 +54,7 @@ impl NodeRequest for RecordUsage {
     }
 }
 
+/// The boundaries must be whole hours.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ReadUsage {
     pub shard: ShardId,
@@ -63,11 +64,30 @@ pub struct ReadUsage {
 }
 
 impl NodeRequest for ReadUsage {
+    type Response = UsageReport<UsageCounts>;
+
+    async fn handle(self, service: &RequestService) -> Result<Self::Response, CallError> {
+        let report = ReadUsageWithDevices(self).handle(service).await?;
+        let periods = report.periods.into_iter().map(|(key, it)| (key, it.counts));
+        Ok(UsageReport {
+            periods: periods.filter(|(_, it)| *it != UsageCounts::default()).collect(),
+            counted_since: report.counted_since,
+            missing_shards: report.missing_shards,
+        })
+    }
+}
+
+/// The boundaries must be quarter-hours. Requires [`actors::level::Level::DEVICE_COUNTS`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ReadUsageWithDevices(pub ReadUsage);
+
+impl NodeRequest for ReadUsageWithDevices {
     type Response = UsageReport;
 
     async fn handle(self, service: &RequestService) -> Result<UsageReport, CallError> {
-        scan_current(service, self.shard, move |_, space, view| {
-            metering::query::read(view, space, &self.tenants, &self.boundaries, self.now)
+        let Self(request) = self;
+        scan_current(service, request.shard, move |_, space, view| {
+            metering::query::read(view, space, &request.tenants, &request.boundaries, request.now)
         })
         .await
     }

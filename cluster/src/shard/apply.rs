@@ -134,9 +134,10 @@ impl ShardApply {
         let index = &self.index;
         // Both stamps of a replicated tenant must count the same items, whenever each enabled metering.
         let is_metered = metering.is_enabled || logs.get(item.key.tenant).is_some();
-        let ledger = is_metered
-            .then(|| metering.ledger(item.key.tenant, store, space))
+        let mut ledger = is_metered
+            .then(|| metering.ledger((item.key.tenant, &*census), store, space))
             .transpose()?;
+        let mut active_module_of = None;
         let outcome = cache.with(
             &item.key,
             || rows::load_with_usage(store, space, &item.key),
@@ -147,11 +148,19 @@ impl ShardApply {
                     .then(|| VersionFloor::from_state(&cached.state));
                 let telemetry = cached.state.telemetry.clone();
                 let outcome = change(cached, (at, position), item, (tallies, feeds, rows));
-                if let Some(ledger) = ledger.filter(|_| outcome == ItemOutcome::Applied) {
-                    metering::count(item, (telemetry, &cached.state), &mut cached.usage, ledger, rows);
-                }
                 if before != cached.state.registration.is_some() && item.key.device.is_device() {
                     census.count(item.key.tenant, before, !before);
+                }
+                if let Some(ledger) = ledger.as_deref_mut().filter(|_| outcome == ItemOutcome::Applied) {
+                    metering::count(item, (telemetry, &cached.state), &mut cached.usage, ledger, rows);
+                    ledger.set_registered(census.of(item.key.tenant));
+                    if metering::is_activity(item) && cached.state.registration.is_some() {
+                        if item.key.device.is_device() {
+                            ledger.count_active(&mut cached.usage);
+                        } else {
+                            active_module_of = item.key.parent();
+                        }
+                    }
                 }
                 if let Some(floor) = purged.filter(|_| outcome == ItemOutcome::Applied) {
                     floors.raise(item.key.tenant, &floor);
@@ -166,6 +175,18 @@ impl ShardApply {
                 (outcome, outcome != ItemOutcome::Mismatch)
             },
         )?;
+        if let Some((device, ledger)) = active_module_of.zip(ledger) {
+            cache.with(
+                &device,
+                || rows::load_with_usage(store, space, &device),
+                |cached| {
+                    (
+                        (),
+                        cached.state.registration.is_some() && ledger.count_active(&mut cached.usage),
+                    )
+                },
+            )?;
+        }
 
         if outcome == ItemOutcome::Applied && item.events.iter().any(|event| matches!(event, Event::DeviceDeleted)) {
             self.tables.dead_letters.remove_device(&item.key, rows);
@@ -216,10 +237,15 @@ impl ShardApply {
                 self.tables.metering.enable(at, existing, &*self.store, rows)?;
                 true
             }
+            ShardCommand::EnableDeviceCounts(at) => {
+                self.apply_command(ShardCommand::EnableMetering(at), rows)?;
+                self.tables.metering.enable_device_counts(rows);
+                true
+            }
             ShardCommand::Usage { tenant, at, event } => {
                 self.tables
                     .metering
-                    .ledger(tenant, &*self.store, rows.space)?
+                    .ledger((tenant, &self.tables.census), &*self.store, rows.space)?
                     .record(at, event, rows);
                 true
             }

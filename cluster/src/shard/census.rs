@@ -7,10 +7,10 @@ use std::io;
 use actors::id::TenantId;
 use actors::wire::codec;
 
+use super::rows::RowSource;
 use crate::keys::KeySpace;
 use crate::raft::machine::RowWriter;
 use crate::state_kinds::RowKind;
-use crate::storage::StateStore;
 
 #[derive(Debug, Default)]
 pub struct TenantDeviceCounts {
@@ -20,7 +20,7 @@ pub struct TenantDeviceCounts {
 }
 
 impl TenantDeviceCounts {
-    pub fn read(store: &dyn StateStore, space: KeySpace) -> io::Result<Self> {
+    pub fn read(store: &(impl RowSource + ?Sized), space: KeySpace) -> io::Result<Self> {
         let counts = match store.get(&space.key(RowKind::DeviceCounts))? {
             Some(bytes) => {
                 codec::decode(&bytes).map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e.to_string()))?
@@ -45,6 +45,10 @@ impl TenantDeviceCounts {
 
     pub fn remove(&mut self, tenant: TenantId) {
         self.changed |= self.counts.remove(&tenant).is_some();
+    }
+
+    pub fn of(&self, tenant: TenantId) -> u64 {
+        self.counts.get(&tenant).copied().unwrap_or(0)
     }
 
     pub fn counts(&self) -> &BTreeMap<TenantId, u64> {

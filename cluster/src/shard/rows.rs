@@ -27,6 +27,9 @@ pub fn encode_core(state: &mut DeviceState, usage: &DeviceUsage) -> Vec<u8> {
     if *usage != DeviceUsage::default() {
         codec::encode_into(&mut bytes, usage);
     }
+    if usage.active_quarter != 0 {
+        codec::encode_into(&mut bytes, &usage.active_quarter);
+    }
     state.twin.put_documents(documents);
     if let (Some(slot), Some(queue)) = (state.messages.as_deref_mut(), queue) {
         *slot = queue;
@@ -38,8 +41,21 @@ pub fn decode_core(bytes: &[u8]) -> io::Result<(DeviceState, DeviceUsage)> {
     let (state, length) = codec::decode_prefix(bytes).map_err(invalid)?;
     match &bytes[length..] {
         [] => Ok((state, DeviceUsage::default())),
-        usage => Ok((state, codec::decode(usage).map_err(invalid)?)),
+        rest => {
+            let (mut usage, active_quarter): (DeviceUsage, u32) = codec::decode_extended(rest).map_err(invalid)?;
+            usage.active_quarter = active_quarter;
+            Ok((state, usage))
+        }
     }
+}
+
+/// The core row as it is below [`actors::level::Level::DEVICE_COUNTS`]. A corrupt row is returned unchanged.
+pub fn core_without_activity(bytes: &[u8]) -> &[u8] {
+    let length = codec::decode_prefix::<DeviceState>(bytes).and_then(|(_, state_length)| {
+        let (usage, length) = codec::decode_prefix::<DeviceUsage>(&bytes[state_length..])?;
+        Ok(state_length + if usage == DeviceUsage::default() { 0 } else { length })
+    });
+    &bytes[..length.unwrap_or(bytes.len())]
 }
 
 /// Writes the list of rejected messages, or deletes it with its device.

@@ -368,15 +368,13 @@ impl ShardRuntime {
         }
         self.phase = LeaderPhase::Recovering { attempt };
         let (group, internal) = (self.group.clone(), self.internal.clone());
-        let starts_metering = self.env.level.get() >= actors::level::Level::METERING && !group.shared.is_metered();
+        let metering_step = group.shared.metering_step(self.env.level.get(), self.env.clock.now());
         let writes_feeds = feed::are_enabled(&self.env.config, self.env.level.get());
         let clock = self.env.clock.clone();
         tokio::task::spawn_local(seeded(attempt, async move {
             // Any committed entry serves as the barrier.
-            let barrier = if starts_metering {
-                group
-                    .change_feeds(&feed::ShardCommand::EnableMetering(clock.now()))
-                    .await
+            let barrier = if let Some(step) = metering_step {
+                group.change_feeds(&step).await
             } else {
                 group.barrier().await
             };

@@ -178,6 +178,13 @@ declare! {
         /// `resolution_hours u8 | time_ms u64`
         UsageReading: Shard, b"xusage/", Tenant =>
             [Compared, Restored, Copied, Derived, SameShard, NoDeviceData, NotExported, NoKeys];
+        /// The current quarter-hour. Resharding divides its devices. This kind and the next are not in the digest that
+        /// stamps compare, and are not copied to a stamp below level 3.
+        UsageQuarter: Shard, b"xusage-quarter/", Tenant =>
+            [Compared, Restored, Copied, Derived, EveryShard, NoDeviceData, NotExported, NoKeys];
+        /// `day u32`
+        UsageDay: Shard, b"xusage-day/", Tenant =>
+            [Compared, Restored, Copied, Derived, SameShard, NoDeviceData, NotExported, NoKeys];
         /// `name`
         SloHead: Shard, b"xslo-head/", Tenant =>
             [Compared, Restored, Copied, Dropped, SameShard, NoDeviceData, NotExported, NoKeys];

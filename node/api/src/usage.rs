@@ -9,12 +9,16 @@ use crate::job_spec::JobSpec;
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct UsageParams {
-    /// A time, a UTC date or month, or a relative time such as `-7d`. Rounded down to the hour. Default `-30d`.
+    /// A time, a date or month, or a relative time such as `-7d`. Rounded down to the hour. Default `-30d`.
     pub from: Option<String>,
     /// Exclusive. Rounded down to the hour, unless it is less than a minute ago. Default: now.
     pub to: Option<String>,
     /// `tenant` (default), or `hour`, `day` or `month` for one row per tenant and period.
     pub by: Option<String>,
+    /// The IANA time zone of dates, periods and the times in the result, such as `Asia/Kolkata`. Default: UTC.
+    pub time_zone: Option<String>,
+    /// `json` (default) or `csv`.
+    pub format: Option<String>,
     #[param(ignore)]
     pub timeout_ms: Option<String>,
 }
@@ -41,23 +45,34 @@ pub struct UsageRow {
     pub stored_bytes: i64,
     /// The size of the archive at the end of the period.
     pub archive_bytes: i64,
+    /// Distinct devices that sent or connected, including those deleted since. The counts of shorter periods do not add
+    /// up to it. Null if the exact number is unknown.
+    #[serde(default)]
+    pub active_devices: Option<i64>,
+    /// At the end of the period. Null if unknown.
+    #[serde(default)]
+    pub registered_devices: Option<i64>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct UsageView {
     pub from: String,
     pub to: String,
+    /// The time zone of the periods.
+    #[serde(default)]
+    pub time_zone: String,
     /// When the counts were read. A period that ends later is still growing.
     pub as_of: String,
     /// If false, the counts are too low, and `problems` says why.
     pub complete: bool,
     pub missing_shards: Vec<u16>,
     pub problems: Vec<String>,
-    /// Quotas that are at least 80 % used now, and tenants that are counted from a current standby.
+    /// Quotas that are at least 80 % used now, tenants that are counted from a current standby, and unknown device
+    /// counts.
     pub warnings: Vec<String>,
     /// The devices that these tenants have now.
     pub devices: u64,
-    /// By tenant and time. Hours, days and months without usage are omitted.
+    /// By tenant and time. Hours, days and months without usage and devices are omitted.
     pub items: Vec<UsageRow>,
 }
 
@@ -142,7 +157,7 @@ pub struct SteadyField {
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub struct ForecastParams {
-    /// Scales the fleet to this many devices in the first month, at most 100 million.
+    /// Scales the fleet to this many active devices in the first month, at most 100 million.
     pub devices: Option<String>,
     /// Growth of the fleet in percent per month, 0 to 40. Default 0.
     pub growth: Option<String>,

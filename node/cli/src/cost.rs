@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use actors::wire::duration;
 use clap::Args;
-use node_api::usage::UsageParams;
-use node_cost::{report, CostForecast, FleetWorkload, ForecastOptions, MachineProfile, PriceList};
+use node_api::usage::{UsageParams, UsageView};
+use node_cost::{report, CostForecast, FleetWorkload, ForecastOptions, MachineProfile, MeteredUsage, PriceList};
 use serde_json::json;
 use simulator::plan::traffic::PlannedTraffic;
 use simulator::plan::LoadPlan;
@@ -34,7 +34,7 @@ pub struct CostArgs {
     /// Base the forecast on a simulator scenario; needs no cluster
     #[arg(long, value_name = "FILE", conflicts_with_all = ["from", "to"], value_parser = value_parsers::path())]
     scenario: Option<PathBuf>,
-    /// Scale the fleet to this many devices in the first month
+    /// Scale the fleet to this many active devices in the first month
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=DEVICES_MAX))]
     devices: Option<u64>,
     /// Growth of the fleet per month, -50% to 100%
@@ -155,15 +155,23 @@ async fn read_workload(args: &CostArgs, warnings: &mut Vec<String>) -> Result<Fl
         by: Some("hour".to_owned()),
         ..UsageParams::default()
     };
+    let hourly = read_usage(args, params).await?;
+    warnings.extend_from_slice(&hourly.problems);
+    let (wait, params) = MeteredUsage::second_request(&hourly);
+    tokio::time::sleep(wait).await;
+    let total = read_usage(args, params).await?;
+    MeteredUsage { hourly, total }.workload(warnings).ok_or_else(|| {
+        CliError::new(Exit::BadInput, "the usage has no messages or no devices")
+            .advise("choose an earlier --from, or use --scenario FILE")
+    })
+}
+
+async fn read_usage(args: &CostArgs, params: UsageParams) -> Result<UsageView, CliError> {
     let usage = client(&args.target)?.usage(params).await?.body;
     if !usage.missing_shards.is_empty() {
         crate::usage::require_complete(&usage.problems)?;
     }
-    warnings.extend_from_slice(&usage.problems);
-    FleetWorkload::from_usage(&usage, warnings).ok_or_else(|| {
-        CliError::new(Exit::BadInput, "the usage has no messages or no devices")
-            .advise("choose an earlier --from, or use --scenario FILE")
-    })
+    Ok(usage)
 }
 
 fn read_machine(file: Option<&Path>, warnings: &mut Vec<String>) -> Result<MachineProfile, CliError> {

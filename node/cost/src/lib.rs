@@ -3,6 +3,7 @@
 mod clouds;
 mod forecast;
 mod machine;
+mod metered;
 mod prices;
 pub mod report;
 mod sizing;
@@ -14,6 +15,7 @@ mod workload;
 
 pub use forecast::{CostForecast, ForecastOptions};
 pub use machine::{measures, MachineProfile};
+pub use metered::MeteredUsage;
 pub use prices::PriceList;
 pub use view::forecast_view;
 pub use workload::FleetWorkload;

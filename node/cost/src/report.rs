@@ -27,7 +27,7 @@ pub struct ForecastTable {
 pub fn summary(forecast: &CostForecast) -> String {
     let load = &forecast.workload;
     format!(
-        "{} devices ({} connected) send {} messages/s of {}, with peaks of {:.1} times that. Growth: {:.1} % per month. \
+        "{} active devices ({} connected) send {} messages/s of {}, with peaks of {:.1} times that. Growth: {:.1} % per month. \
          Retention: {:.1} days, compressed to {:.2}. Prices: {}.",
         count(load.devices), count(load.connections), rate(load.messages_per_sec), bytes(load.payload_bytes), load.peak_factor,
         forecast.options.growth * 100.0, forecast.options.retention_secs / crate::units::DAY_SECS, load.compression, forecast.prices_date

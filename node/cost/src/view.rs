@@ -1,9 +1,9 @@
 //! The cost forecast for the console, with the built-in prices and the reference machine.
 
 use actor_types::time::Timestamp;
-use node_api::usage::{ForecastTableView, ForecastView, UsageView};
+use node_api::usage::{ForecastTableView, ForecastView};
 
-use crate::{report, CostForecast, FleetWorkload, ForecastOptions, MachineProfile, PriceList};
+use crate::{report, CostForecast, ForecastOptions, MachineProfile, MeteredUsage, PriceList};
 
 /// The defaults of `holdfast cost`.
 const OPTIONS: ForecastOptions = ForecastOptions {
@@ -15,11 +15,11 @@ const OPTIONS: ForecastOptions = ForecastOptions {
     connections_per_node: 18_000.0,
 };
 
-/// Scales seven days of hourly `usage` to `devices`, with a monthly `growth` such as 0.05.
-pub fn forecast_view(usage: &UsageView, devices: Option<f64>, growth: f64, now: Timestamp) -> ForecastView {
+/// Scales seven days of `usage` to `devices`, with a monthly `growth` such as 0.05.
+pub fn forecast_view(usage: &MeteredUsage, devices: Option<f64>, growth: f64, now: Timestamp) -> ForecastView {
     let prices = PriceList::built_in();
-    let mut notes = usage.problems.clone();
-    let Some(load) = FleetWorkload::from_usage(usage, &mut notes) else {
+    let mut notes = usage.hourly.problems.clone();
+    let Some(load) = usage.workload(&mut notes) else {
         let summary = "There is no forecast, because the last seven days have no messages.".to_owned();
         return ForecastView {
             summary,

@@ -28,10 +28,19 @@ impl From<UsageParamError> for HttpProblem {
 }
 
 #[utoipa::path(get, path = "/api/v1/usage", tag = "usage", operation_id = "getUsage", params(UsageParams),
-    responses((status = 200, description = "The usage of the selected tenant, or of all tenants if a cluster token selects none. Check `complete`", body = UsageView),
+    responses((status = 200, description = "The usage of the selected tenant, or of all tenants if a cluster token selects none. Check `complete`", content((UsageView = "application/json"), (String = "text/csv"))),
         (status = 400, description = "A parameter is invalid, or tenants times periods exceeds 100,000")))]
 pub async fn get(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
-    Ok(HttpResponse::Ok().json(read(&context, &params(&context.request)?).await?))
+    let query: UsageParams = params(&context.request)?;
+    match query.format.as_deref() {
+        None | Some("json") => Ok(HttpResponse::Ok().json(read(&context, &query).await?)),
+        Some("csv") => {
+            let csv = node_usage::to_csv(&read(&context, &query).await?);
+            let media_type = node_formats::csv::output::MEDIA_TYPE;
+            Ok(HttpResponse::Ok().content_type(media_type).body(csv))
+        }
+        Some(other) => Err(bad_param("format", other, "json or csv")),
+    }
 }
 
 #[utoipa::path(get, path = "/api/v1/usage/chatty", tag = "usage", operation_id = "getChattyDevices", params(ChattyParams),
@@ -61,9 +70,13 @@ pub async fn forecast(context: HttpRequestContext) -> Result<HttpResponse, HttpP
         by: Some("hour".to_owned()),
         ..UsageParams::default()
     };
-    let usage = read(&context, &period).await?;
+    let hourly = read(&context, &period).await?;
+    context.release_page();
+    let (wait, period) = node_cost::MeteredUsage::second_request(&hourly);
+    context.until_abandoned(tokio::time::sleep(wait)).await?;
+    let total = read(&context, &period).await?;
     Ok(HttpResponse::Ok().json(node_cost::forecast_view(
-        &usage,
+        &node_cost::MeteredUsage { hourly, total },
         devices,
         growth,
         node_base::clock::now(),

@@ -383,7 +383,7 @@ impl StampService {
         }
         let (page, peer_level, pending) = futures::try_join!(
             self.fetch_unreplicated(&peer, (tenant, shard), (from, lineage.known.clone())),
-            self.level_of_fenced(&peer),
+            self.level_of_peer(&peer),
             self.unfinished_erasures_of(&peer, tenant)
         )?;
         let level = self.cluster.level();

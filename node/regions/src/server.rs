@@ -187,7 +187,10 @@ impl StampService {
                 shards,
                 after,
                 bytes_max,
-            } => respond(self.copy_page(tenant, (target, shards), after, bytes_max).await?),
+            } => respond(
+                self.copy_page((caller, tenant), (target, shards), after, bytes_max)
+                    .await?,
+            ),
             LinkRequest::Resync(request) => respond(self.answer_resync(request).await?),
             LinkRequest::Unreplicated { tenant, shard, from } => {
                 respond(self.unreplicated(tenant, shard, (from, &[])).await?)

@@ -85,7 +85,7 @@ impl StampService {
     /// `None` if this node no longer has the snapshot.
     pub(crate) async fn copy_page(
         &self,
-        tenant: TenantId,
+        (peer, tenant): (&str, TenantId),
         target: (ShardId, u16),
         after: CopyProgress,
         bytes_max: u64,
@@ -94,9 +94,16 @@ impl StampService {
             CopyProgress::Copying { snapshot, next } => (Some(snapshot.1), next),
             _ => (None, Vec::new()),
         };
+        let level = match known {
+            None => Some(self.level_of_peer(peer).await?),
+            Some(_) => None,
+        };
         let Some((id, snapshot)) = self.snapshot_for(tenant, target, known)? else {
             return Ok(None);
         };
+        if let Some(level) = level {
+            lock(&snapshot).limit_to(level);
+        }
         let name = (self.cluster.gateway().node, id);
         let bytes_max = usize::try_from(bytes_max.clamp(1, PAGE_BYTES_MAX)).unwrap_or(1);
         let read = move || lock(&snapshot).page(name, &from, bytes_max);

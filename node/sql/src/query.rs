@@ -171,7 +171,11 @@ impl QueryTask {
     ) -> Result<(), SqlError> {
         worker.query_number += 1;
         let (number, commands) = (worker.query_number, &worker.commands.clone());
-        let source = &QuerySource::new(&self.context, self.tenant);
+        let zone = query
+            .settings
+            .iter()
+            .find(|(name, _)| name.eq_ignore_ascii_case("timezone"));
+        let source = &QuerySource::new(&self.context, self.tenant, zone.map(|(_, zone)| zone.clone()));
         let mut requests = FuturesUnordered::new();
         let mut checks = interval_at(Instant::now() + BACKLOG_CHECK_INTERVAL, BACKLOG_CHECK_INTERVAL);
         checks.set_missed_tick_behavior(MissedTickBehavior::Delay);

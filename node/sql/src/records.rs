@@ -30,7 +30,7 @@ impl RecordCursor {
     pub fn new(backend: &dyn Backend, tenant: TenantId, table: RecordTable) -> Self {
         let searches = match table {
             // `crate::usage` reads the only page.
-            RecordTable::Usage => Vec::new(),
+            RecordTable::Usage | RecordTable::DailyUsage | RecordTable::MonthlyUsage => Vec::new(),
             RecordTable::Devices => vec![RecordSearch::Devices],
             // Open alarms are read first, so that one that ends during the scan is not missed.
             RecordTable::Alarms => [true, false].map(|ended| RecordSearch::Alarms { ended }).into(),

@@ -34,6 +34,8 @@ pub(crate) struct FieldInspection {
 pub(crate) struct QuerySource<'a> {
     context: &'a SqlContext,
     tenant: TenantId,
+    /// Of the session.
+    time_zone: Option<String>,
     /// The revisions of the tenant's decoders and the feature level, which determine the fields of a message.
     decoders: Vec<u64>,
     snapshot: OnceCell<TableSnapshot>,
@@ -46,9 +48,10 @@ pub(crate) struct QuerySource<'a> {
 }
 
 impl<'a> QuerySource<'a> {
-    pub fn new(context: &'a SqlContext, tenant: TenantId) -> Self {
+    pub fn new(context: &'a SqlContext, tenant: TenantId, time_zone: Option<String>) -> Self {
         Self {
             context,
+            time_zone,
             tenant,
             decoders: context
                 .backend
@@ -99,11 +102,11 @@ impl<'a> QuerySource<'a> {
             DataRequest::Records { cursor, table } => {
                 let backend = &*self.context.backend;
                 let open = self.record_cursors.borrow_mut().remove(&cursor);
-                let is_usage = open.is_none() && table == worker_protocol::sql::RecordTable::Usage;
+                let usage_period = crate::usage::period_of(table).filter(|_| open.is_none());
                 let mut reader = open.unwrap_or_else(|| RecordCursor::new(backend, self.tenant, table));
-                if is_usage {
+                if let Some(length) = usage_period {
                     self.record_cursors.borrow_mut().insert(cursor, reader);
-                    return crate::usage::rows(&self.context.cluster, self.tenant)
+                    return crate::usage::rows(&self.context.cluster, self.tenant, length, self.time_zone.as_deref())
                         .await
                         .map(DataReply::Records);
                 }

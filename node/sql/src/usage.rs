@@ -1,41 +1,62 @@
-//! Reads the table `usage`: one row for each hour in which the tenant had any.
+//! Reads the tables `usage`, `usage_1d` and `usage_1mo`: one row for each period with usage or devices.
 
 use std::time::Duration;
 
 use actors::id::TenantId;
-use actors::time::Timestamp;
 use actors::usage::HOUR_MS;
 use cluster::api::USAGE_RETENTION_MS;
 use cluster::Cluster;
-use worker_protocol::sql::{RecordValue, SqlError};
+use node_usage::{PeriodLength, UsageCalendar};
+use worker_protocol::sql::{RecordTable, RecordValue, SqlError, SqlErrorKind};
 
 use crate::source::unavailable;
 
 const SHARD_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Fails if a shard does not respond, because a sum could not show that it is incomplete.
-pub(crate) async fn rows(cluster: &Cluster, tenant: TenantId) -> Result<Vec<Vec<RecordValue>>, SqlError> {
+pub(crate) fn period_of(table: RecordTable) -> Option<PeriodLength> {
+    match table {
+        RecordTable::Usage => Some(PeriodLength::Hour),
+        RecordTable::DailyUsage => Some(PeriodLength::Day),
+        RecordTable::MonthlyUsage => Some(PeriodLength::Month),
+        RecordTable::Devices | RecordTable::Alarms | RecordTable::JobExecutions => None,
+    }
+}
+
+/// Hours are those of UTC; days and months follow `time_zone`. Fails if a shard does not respond, because a sum could not show that it is incomplete.
+pub(crate) async fn rows(
+    cluster: &Cluster,
+    tenant: TenantId,
+    length: PeriodLength,
+    time_zone: Option<&str>,
+) -> Result<Vec<Vec<RecordValue>>, SqlError> {
     if cluster.level() < actors::level::Level::METERING {
         return Err(unavailable(
             "usage is not metered until `holdfast cluster upgrade --finish`",
         ));
     }
     let now = cluster.clock().now();
-    let hours = now.minus_millis(USAGE_RETENTION_MS).0 / HOUR_MS..=now.0 / HOUR_MS + 1;
-    let hours: Vec<_> = hours.map(|hour| Timestamp(hour * HOUR_MS)).collect();
-    let report = node_usage::tenant_usage(cluster, &[tenant], &hours, SHARD_TIMEOUT).await;
+    let calendar = UsageCalendar::new(time_zone.filter(|_| !matches!(length, PeriodLength::Hour)));
+    let calendar = calendar.map_err(|error| SqlErrorKind::Invalid.error(error.to_string()))?;
+    let times = calendar.covering(length, now.minus_millis(USAGE_RETENTION_MS), now);
+    let report = node_usage::tenant_usage(cluster, &[tenant], &times, SHARD_TIMEOUT).await;
     if let Some(shard) = report.missing_shards.first() {
         return Err(unavailable(format!(
             "failed to read usage: shard {shard} did not respond"
         )));
     }
     let name = cluster.tenant_name(tenant).unwrap_or_default();
-    let rows = report.periods.into_iter().map(|((_, index), it)| {
-        let (hour, mut row) = (hours[index as usize], vec![RecordValue::Text(name.clone())]);
-        row.extend([hour.0 as i64, it.messages, it.bytes, it.units_4k, it.units_5k].map(RecordValue::Integer));
+    let complete_from = now.minus_millis(USAGE_RETENTION_MS + HOUR_MS);
+    let complete_from = complete_from.max(report.counted_since.unwrap_or_default());
+    let periods = report.periods.into_iter().filter(|(_, period)| !period.is_empty());
+    let rows = periods.map(|((_, index), period)| {
+        let (start, it) = (times[index as usize], period.counts);
+        let mut row = vec![RecordValue::Text(name.clone())];
+        row.extend([start.0 as i64, it.messages, it.bytes, it.units_4k, it.units_5k].map(RecordValue::Integer));
         row.extend([it.twin_updates, it.messages_to_devices, it.method_calls, it.connects].map(RecordValue::Integer));
         row.push(RecordValue::Double(it.connected_minutes()));
         row.extend([it.stored_bytes, it.archive_bytes].map(RecordValue::Integer));
+        row.extend([period.active(), period.registered()].map(|it| it.map_or(RecordValue::Null, RecordValue::Integer)));
+        row.push(RecordValue::Boolean(start >= complete_from && !period.is_rounded));
         row
     });
     Ok(rows.collect())

@@ -2,6 +2,7 @@
 //! and turns the counts into reports.
 
 mod chatty;
+mod csv;
 mod fields;
 mod outliers;
 mod periods;
@@ -10,6 +11,8 @@ mod recorder;
 mod report;
 
 pub use chatty::ChattyQuery;
+pub use csv::to_csv;
+pub use periods::{PeriodLength, UsageCalendar};
 pub use reads::{device_usage, tenant_usage};
 pub use recorder::start;
 pub use report::UsageQuery;

@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use actors::expr::FieldPath;
 use actors::id::{DeviceId, DeviceKey, ShardId, TenantId};
+use actors::level::Level;
 use actors::ports::CallError;
 use actors::time::Timestamp;
-use actors::usage::DeviceUsage;
-use cluster::api::{DeviceUsageRow, UsageReport};
-use cluster::requests::usage::{DeviceUsagePage, ReadDeviceUsage, ReadUsage, ScanDeviceUsage};
+use actors::usage::{DeviceUsage, HOUR_MS};
+use cluster::api::{DeviceUsageRow, PeriodUsage, UsageCounts, UsageReport, USAGE_RETENTION_MS};
+use cluster::requests::usage::{DeviceUsagePage, ReadDeviceUsage, ReadUsage, ReadUsageWithDevices, ScanDeviceUsage};
 use cluster::Cluster;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 
@@ -17,7 +18,7 @@ use futures::stream::{FuturesUnordered, StreamExt as _};
 const ROUND_ROWS_MAX: usize = 100_000;
 const SCAN_CONCURRENCY: usize = 16;
 
-/// The usage between consecutive `boundaries`, which are ascending whole hours. A shard that does not answer a
+/// The usage between consecutive `boundaries`, which are ascending quarter-hours. A shard that does not answer a
 /// request within `timeout` is reported as missing.
 pub async fn tenant_usage(
     cluster: &Cluster,
@@ -25,7 +26,7 @@ pub async fn tenant_usage(
     boundaries: &[Timestamp],
     timeout: Duration,
 ) -> UsageReport {
-    let mut report = UsageReport::default();
+    let mut report: UsageReport = UsageReport::default();
     let now = cluster.clock().now();
     let rows = ROUND_ROWS_MAX / usize::from(cluster.shard_count());
     let periods = boundaries.len().saturating_sub(1);
@@ -37,42 +38,82 @@ pub async fn tenant_usage(
                 .shards()
                 .filter(|shard| !report.missing_shards.contains(shard))
                 .collect();
-            let request = |shard| {
-                (
-                    shard,
-                    ReadUsage {
-                        shard,
-                        tenants: tenants.to_vec(),
-                        boundaries: boundaries.to_vec(),
-                        now,
-                    },
-                )
-            };
-            let requests: Vec<_> = shards.iter().copied().map(request).collect();
-            for (shard, part) in shards
-                .into_iter()
-                .zip(cluster.rpc().each_leader(requests.into_iter(), timeout).await)
-            {
-                let Ok(part) = part else {
+            let parts = read_shards(cluster, &shards, (tenants, boundaries), timeout).await;
+            for (shard, part) in shards.into_iter().zip(parts) {
+                let Some(part) = part else {
                     report.missing_shards.insert(shard);
                     continue;
                 };
                 report.counted_since = report.counted_since.max(part.counted_since);
-                for ((tenant, index), counts) in part.periods {
+                for ((tenant, index), period) in part.periods {
                     report
                         .periods
                         .entry((tenant, first as u32 + index))
                         .or_default()
-                        .add(&counts);
+                        .add(&period);
                 }
             }
         }
     }
+    let known_from = now.minus_millis(USAGE_RETENTION_MS + HOUR_MS);
+    let known_from = known_from.max(report.counted_since.unwrap_or_default());
+    for ((_, index), period) in &mut report.periods {
+        period.counts = period.counts.non_negative();
+        period.lacks_active_devices |= boundaries[*index as usize] < known_from;
+        period.lacks_registered_devices |= boundaries[*index as usize + 1] < known_from;
+    }
     report
-        .periods
-        .values_mut()
-        .for_each(|counts| *counts = counts.non_negative());
-    report
+}
+
+/// `None` for a shard that did not answer.
+async fn read_shards(
+    cluster: &Cluster,
+    shards: &[ShardId],
+    (tenants, boundaries): (&[TenantId], &[Timestamp]),
+    timeout: Duration,
+) -> Vec<Option<UsageReport>> {
+    let now = cluster.clock().now();
+    let request = |shard: ShardId, boundaries: &[Timestamp]| ReadUsage {
+        shard,
+        tenants: tenants.to_vec(),
+        boundaries: boundaries.to_vec(),
+        now,
+    };
+    if cluster.level() >= Level::DEVICE_COUNTS {
+        let requests = shards
+            .iter()
+            .map(|it| (*it, ReadUsageWithDevices(request(*it, boundaries))));
+        let parts = cluster
+            .rpc()
+            .each_leader(Vec::from_iter(requests).into_iter(), timeout)
+            .await;
+        return parts.into_iter().map(Result::ok).collect();
+    }
+    let hours = Vec::from_iter(boundaries.iter().map(|time| Timestamp(time.0 / HOUR_MS * HOUR_MS)));
+    let requests = Vec::from_iter(shards.iter().map(|it| (*it, request(*it, &hours))));
+    let parts = cluster.rpc().each_leader(requests.into_iter(), timeout).await;
+    let without_devices = |part: UsageReport<UsageCounts>| {
+        let keys = tenants
+            .iter()
+            .flat_map(|tenant| (0..hours.len() - 1).map(move |index| (*tenant, index)));
+        let periods = keys.map(|(tenant, index)| {
+            let key = (tenant, index as u32);
+            let period = PeriodUsage {
+                counts: part.periods.get(&key).copied().unwrap_or_default(),
+                lacks_active_devices: true,
+                lacks_registered_devices: true,
+                is_rounded: hours[index..=index + 1] != boundaries[index..=index + 1],
+                ..PeriodUsage::default()
+            };
+            (key, period)
+        });
+        UsageReport {
+            periods: periods.collect(),
+            counted_since: part.counted_since,
+            missing_shards: BTreeSet::new(),
+        }
+    };
+    parts.into_iter().map(|part| part.ok().map(&without_devices)).collect()
 }
 
 /// The recent usage of a page of one tenant's devices.

@@ -27,14 +27,22 @@ async fn run(cluster: Cluster) {
     let mut archive_sizes = BTreeMap::new();
     let mut upgraded_at = Instant::now();
     loop {
-        cluster::aligned_tick::sleep(if upgraded_at.elapsed() < DEADLINE {
+        let interval = if upgraded_at.elapsed() < DEADLINE {
             UPGRADE_INTERVAL
         } else {
             INTERVAL
-        })
-        .await;
-        if cluster.level() < Level::METERING {
+        };
+        let level = cluster.level();
+        if level < Level::DEVICE_COUNTS {
+            let _ = timeout(interval, cluster.wait_for_level(Level(level.0 + 1))).await;
+            cluster::aligned_tick::sleep(UPGRADE_INTERVAL).await;
+        } else {
+            cluster::aligned_tick::sleep(interval).await;
+        }
+        if cluster.level() != level {
             upgraded_at = Instant::now();
+        }
+        if cluster.level() < Level::METERING {
             continue;
         }
         let led = cluster.led_shards();

@@ -5,22 +5,25 @@ use std::time::Duration;
 use actors::id::TenantId;
 use actors::time::Timestamp;
 use actors::usage::HOUR_MS;
-use cluster::api::{UsageCounts, UsageReport, USAGE_RETENTION_MS};
+use cluster::api::{PeriodUsage, UsageReport, USAGE_RETENTION_MS};
 use cluster::catalog::TenantRecord;
 use cluster::Cluster;
 use node_api::usage::{UsageParams, UsageRow, UsageView};
 use node_base::rfc3339;
 
-use crate::periods::{self, PeriodLength, ROWS_MAX};
+use crate::periods::{PeriodLength, UsageCalendar, ROWS_MAX};
 use crate::reads::{describe_missing, tenant_usage};
 use crate::UsageParamError;
 
 /// A standby that is further behind makes the usage incomplete.
 const STANDBY_LAG_MAX: Duration = Duration::from_secs(30);
+const NO_DEVICE_COUNT: &str = "some periods have no count of active devices: they begin before the upgrade to feature \
+    level 3 or more than 400 days ago, contain the correction of a wrong clock, or end during resharding";
 
 pub struct UsageQuery {
     tenants: Vec<TenantRecord>,
     length: Option<PeriodLength>,
+    calendar: UsageCalendar,
     boundaries: Vec<Timestamp>,
     now: Timestamp,
 }
@@ -28,8 +31,10 @@ pub struct UsageQuery {
 impl UsageQuery {
     pub fn parse(params: &UsageParams, tenants: Vec<TenantRecord>, now: Timestamp) -> Result<Self, UsageParamError> {
         let length = PeriodLength::parse(params.by.as_deref().unwrap_or("tenant"))?;
+        let calendar = UsageCalendar::new(params.time_zone.as_deref())?;
         Ok(Self {
-            boundaries: periods::boundaries(params, length, now, ROWS_MAX / tenants.len().max(1))?,
+            boundaries: calendar.boundaries(params, length, now, ROWS_MAX / tenants.len().max(1))?,
+            calendar,
             tenants,
             length,
             now,
@@ -52,19 +57,20 @@ impl UsageQuery {
     ) -> UsageView {
         let current = cluster.quotas().usage().await;
 
-        let times: Vec<String> = self.boundaries.iter().copied().map(rfc3339::text).collect();
+        let times: Vec<String> = self.boundaries.iter().map(|time| self.calendar.text(*time)).collect();
         let mut items = Vec::new();
         for tenant in &self.tenants {
             for (index, period) in (0..).zip(times.windows(2)) {
-                let counts = report.periods.get(&(tenant.id, index)).copied();
-                items.extend(
-                    counts
-                        .or(self.length.is_none().then(UsageCounts::default))
-                        .map(|counts| row(&tenant.name, period, &counts)),
-                );
+                let usage = report.periods.get(&(tenant.id, index)).copied().unwrap_or_default();
+                if self.length.is_none() || !usage.is_empty() {
+                    items.push(row(&tenant.name, period, &usage));
+                }
             }
         }
         let (mut problems, mut warnings) = (self.problems(report), Vec::new());
+        if items.iter().any(|it| it.active_devices.is_none()) {
+            warnings.push(NO_DEVICE_COUNT.to_owned());
+        }
         let stamps = cluster.tenants().borrow().stamps().clone();
         let since_end = self.now.0.saturating_sub(self.boundaries[self.boundaries.len() - 1].0);
         for tenant in self.tenants.iter().filter(|it| !stamps.phase(it.id).accepts_writes()) {
@@ -87,6 +93,7 @@ impl UsageQuery {
         UsageView {
             from: times[0].clone(),
             to: times[times.len() - 1].clone(),
+            time_zone: self.calendar.name().to_owned(),
             as_of: rfc3339::text(self.now),
             complete: problems.is_empty(),
             missing_shards: report.missing_shards.iter().map(|shard| shard.0).collect(),
@@ -109,6 +116,13 @@ impl UsageQuery {
         if from.plus_millis(USAGE_RETENTION_MS + HOUR_MS) < self.now {
             problems.push("usage is retained for 400 days, and the period begins earlier".to_owned());
         }
+        if report.periods.values().any(|period| period.is_rounded) {
+            problems.push(
+                "usage before feature level 3 was metered by the UTC hour, so the periods of that time begin and end up \
+                 to 45 minutes early"
+                    .to_owned(),
+            );
+        }
         problems
     }
 }
@@ -122,7 +136,8 @@ fn is_current(lag: Duration, since_end: Duration) -> bool {
     }
 }
 
-fn row(tenant: &str, period: &[String], counts: &UsageCounts) -> UsageRow {
+fn row(tenant: &str, period: &[String], usage: &PeriodUsage) -> UsageRow {
+    let counts = &usage.counts;
     UsageRow {
         tenant: tenant.to_owned(),
         from: period[0].clone(),
@@ -138,6 +153,8 @@ fn row(tenant: &str, period: &[String], counts: &UsageCounts) -> UsageRow {
         connected_minutes: counts.connected_minutes(),
         stored_bytes: counts.stored_bytes,
         archive_bytes: counts.archive_bytes,
+        active_devices: usage.active(),
+        registered_devices: usage.registered(),
     }
 }
 

@@ -221,6 +221,8 @@ pub enum RecordTable {
     Alarms,
     JobExecutions,
     Usage,
+    DailyUsage,
+    MonthlyUsage,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -242,20 +244,52 @@ pub enum RecordValue {
     Double(f64),
 }
 
+/// `start` names the column with the start of the period.
+const fn usage_columns(start: &'static str) -> [(&'static str, RecordType); 16] {
+    use RecordType::{Boolean, Double, Integer, Text, Time};
+    [
+        ("tenant", Text),
+        (start, Time),
+        ("messages", Integer),
+        ("bytes", Integer),
+        ("units_4k", Integer),
+        ("units_5k", Integer),
+        ("twin_updates", Integer),
+        ("messages_to_devices", Integer),
+        ("method_calls", Integer),
+        ("connects", Integer),
+        ("connected_minutes", Double),
+        ("stored_bytes", Integer),
+        ("archive_bytes", Integer),
+        ("active_devices", Integer),
+        ("registered_devices", Integer),
+        ("complete", Boolean),
+    ]
+}
+
 impl RecordTable {
-    pub const ALL: [Self; 4] = [Self::Devices, Self::Alarms, Self::JobExecutions, Self::Usage];
+    pub const ALL: [Self; 6] = [
+        Self::Devices,
+        Self::Alarms,
+        Self::JobExecutions,
+        Self::Usage,
+        Self::DailyUsage,
+        Self::MonthlyUsage,
+    ];
 
     pub fn name(self) -> &'static str {
         match self {
             Self::Devices => "devices",
             Self::Alarms => "alarms",
             Self::Usage => "usage",
+            Self::DailyUsage => "usage_1d",
+            Self::MonthlyUsage => "usage_1mo",
             Self::JobExecutions => "job_executions",
         }
     }
 
     pub fn columns(self) -> &'static [(&'static str, RecordType)] {
-        use RecordType::{Boolean, Double, Integer, Text, Time};
+        use RecordType::{Boolean, Integer, Text, Time};
         match self {
             Self::Devices => &[
                 ("id", Text),
@@ -272,21 +306,9 @@ impl RecordTable {
                 ("desired", Text),
                 ("reported", Text),
             ],
-            Self::Usage => &[
-                ("tenant", Text),
-                ("hour", Time),
-                ("messages", Integer),
-                ("bytes", Integer),
-                ("units_4k", Integer),
-                ("units_5k", Integer),
-                ("twin_updates", Integer),
-                ("messages_to_devices", Integer),
-                ("method_calls", Integer),
-                ("connects", Integer),
-                ("connected_minutes", Double),
-                ("stored_bytes", Integer),
-                ("archive_bytes", Integer),
-            ],
+            Self::Usage => &const { usage_columns("hour") },
+            Self::DailyUsage => &const { usage_columns("day") },
+            Self::MonthlyUsage => &const { usage_columns("month") },
             Self::Alarms => &[
                 ("device", Text),
                 ("rule", Text),

@@ -176,9 +176,13 @@ impl GroupShared {
         self.query(|shard| shard.tables.dead_letters.counts())
     }
 
-    /// Whether usage is counted.
-    pub fn is_metered(&self) -> bool {
-        self.query(|shard| shard.tables.metering.is_enabled)
+    /// The command that enables the metering that `level` allows, unless that is enabled.
+    pub fn metering_step(
+        &self,
+        level: actors::level::Level,
+        now: actors::time::Timestamp,
+    ) -> Option<crate::feed::ShardCommand> {
+        self.query(|shard| shard.tables.metering.next_step(level, now))
     }
 
     /// Whether feeds are written.

@@ -311,11 +311,10 @@ impl ShardApply {
                     time = time.max(item.at);
                     if split.is_some_and(|split| !split.has_device(&item.key)) {
                         // The source writes no heartbeat while any of its devices is active.
-                        self.tables.metering.ledger(tenant, &*self.store, rows.space)?.record(
-                            item.at,
-                            crate::api::UsageEvent::Heartbeat,
-                            rows,
-                        );
+                        self.tables
+                            .metering
+                            .ledger((tenant, &self.tables.census), &*self.store, rows.space)?
+                            .record(item.at, crate::api::UsageEvent::Heartbeat, rows);
                         item.events
                             .iter()
                             .for_each(|event| self.tables.feeds.append_placeholder(tenant, item.at, event));

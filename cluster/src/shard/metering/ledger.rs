@@ -1,16 +1,20 @@
 //! The running totals of one tenant in one shard, and their readings at the start of each active hour and day.
 
 use std::collections::VecDeque;
+use std::io;
 
 use actors::id::TenantId;
 use actors::time::Timestamp;
-use actors::usage::{DAY_MS, HOUR_MS};
+use actors::usage::{DeviceUsage, DAY_MS, HOUR_MS};
 use actors::wire::codec;
 use serde::{Deserialize, Serialize};
 
+use super::day::day_key;
+use super::quarters::QuarterLedger;
 use crate::api::{UsageCounts, UsageEvent, USAGE_RETENTION_MS};
 use crate::keys::{KeyRange, KeySpace};
 use crate::raft::machine::RowWriter;
+use crate::shard::rows::{invalid, RowSource};
 use crate::state_kinds::RowKind;
 
 /// A shard with connections writes a heartbeat after this time without an event.
@@ -51,6 +55,9 @@ pub struct UsageLedger {
     recent_calls: VecDeque<(Timestamp, u64)>,
     #[serde(skip)]
     is_dirty: bool,
+    /// Has its own rows. `None` before [`actors::level::Level::DEVICE_COUNTS`].
+    #[serde(skip)]
+    pub(super) quarters: Option<QuarterLedger>,
 }
 
 impl UsageLedger {
@@ -62,7 +69,31 @@ impl UsageLedger {
             gap: None,
             recent_calls: VecDeque::new(),
             is_dirty: false,
+            quarters: None,
         }
+    }
+
+    /// An empty ledger if the tenant has none.
+    pub(super) fn load(from: &(impl RowSource + ?Sized), space: KeySpace, tenant: TenantId) -> io::Result<Self> {
+        let stored = from.get(&head_key(space, tenant))?;
+        let mut ledger: Self = stored
+            .map_or(Ok(Self::new(tenant)), |bytes| codec::decode(&bytes))
+            .map_err(invalid)?;
+        ledger.quarters = QuarterLedger::load(from, (space, tenant), ledger.gap.map(|(from, _)| from.at))?;
+        Ok(ledger)
+    }
+
+    /// Sets the number of registered devices after an item.
+    pub fn set_registered(&mut self, devices: u64) {
+        if let Some(quarters) = &mut self.quarters {
+            quarters.registered = devices;
+        }
+    }
+
+    /// Counts a device as active at the time of the last item. Returns whether `device` changed.
+    pub fn count_active(&mut self, device: &mut DeviceUsage) -> bool {
+        let quarters = self.quarters.as_mut().filter(|it| it.quarter != device.active_quarter);
+        quarters.map(|it| it.count_active(&mut device.active_quarter)).is_some()
     }
 
     pub fn record(&mut self, at: Timestamp, event: UsageEvent, rows: &mut RowWriter<'_>) {
@@ -101,6 +132,10 @@ impl UsageLedger {
             if at.0 / HOUR_MS != self.current.at.0 / HOUR_MS {
                 self.close_hour(at, rows);
             }
+            if let Some(quarters) = &mut self.quarters {
+                let gap_from = self.gap.map(|(from, _)| from.at);
+                quarters.advance((at, gap_from), (self.tenant, &self.current), rows);
+            }
             (self.current.totals, self.current.at) = (self.current.totals_at(at), at);
             while self
                 .recent_calls
@@ -138,6 +173,10 @@ impl UsageLedger {
                     from: key(0),
                     to: key(before),
                 });
+                if step == DAY_MS && self.quarters.is_some() {
+                    let [from, to] = [0, (before / DAY_MS) as u32].map(|day| day_key(space, self.tenant, day));
+                    rows.delete_range(KeyRange { from, to });
+                }
             }
         }
     }
@@ -149,20 +188,28 @@ impl UsageLedger {
             let [from, to] = [at.0 + 1, u64::MAX].map(|time| reading_key(space, self.tenant, step, time));
             rows.delete_range(KeyRange { from, to });
         }
-        let Some((before, _)) = self.gap.take() else { return };
+        let Some((before, ahead_from)) = self.gap.take() else {
+            return;
+        };
         let current = std::mem::replace(&mut self.current, before);
         self.close_hour(at, rows);
+        if let Some(quarters) = &mut self.quarters {
+            quarters.undo_clock_jump((at, ahead_from), (self.tenant, &before), rows);
+        }
         self.current = MeterReading { at, ..current };
     }
 
     pub(super) fn drain(&mut self, rows: &mut RowWriter<'_>) {
         if std::mem::take(&mut self.is_dirty) {
             rows.put(head_key(rows.space, self.tenant), codec::encode(self));
+            if let Some(quarters) = &mut self.quarters {
+                quarters.drain(self.tenant, rows);
+            }
         }
     }
 }
 
-pub(super) fn head_key(space: KeySpace, tenant: TenantId) -> Vec<u8> {
+fn head_key(space: KeySpace, tenant: TenantId) -> Vec<u8> {
     space.key_with(RowKind::UsageHead, &[&tenant.0.to_be_bytes()])
 }
 

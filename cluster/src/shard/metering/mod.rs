@@ -1,7 +1,11 @@
 //! Counts usage while entries are applied, so that replicas, standbys and restores agree, and a deduplicated retry
 //! counts once (`docs/adr/0104`).
 
+mod day;
+#[cfg(test)]
+mod device_tests;
 mod ledger;
+mod quarters;
 pub mod query;
 #[cfg(test)]
 mod tests;
@@ -9,33 +13,52 @@ mod tests;
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::io;
 
-use actors::device::{DeviceState, Event, TelemetryHead};
+use actors::device::{DeviceState, Event, TelemetryHead, TwinSection};
 use actors::id::TenantId;
+use actors::level::Level;
 use actors::time::Timestamp;
 use actors::usage::DeviceUsage;
-use actors::wire::codec;
 
 pub use ledger::UsageLedger;
+pub use quarters::split_head;
+use quarters::QuarterLedger;
 
 use super::batch::ShardBatchItem;
-use super::rows::invalid;
+use super::census::TenantDeviceCounts;
+use crate::feed::ShardCommand;
 use crate::keys::KeySpace;
 use crate::raft::machine::RowWriter;
 use crate::state_kinds::RowKind;
 use crate::storage::StateStore;
 
+/// The values of the row [`RowKind::MeteringEnabled`].
+const METERS: u8 = 1;
+const COUNTS_DEVICES: u8 = 2;
+
 pub struct ShardMetering {
     pub is_enabled: bool,
+    counts_devices: bool,
     /// The tenants that were active since the replica was opened.
     ledgers: BTreeMap<TenantId, UsageLedger>,
 }
 
 impl ShardMetering {
     pub fn read(store: &dyn StateStore, space: KeySpace) -> io::Result<Self> {
+        let enabled = store.get(&space.key(RowKind::MeteringEnabled))?;
         Ok(Self {
-            is_enabled: store.get(&space.key(RowKind::MeteringEnabled))?.is_some(),
+            is_enabled: enabled.is_some(),
+            counts_devices: enabled.is_some_and(|row| row == [COUNTS_DEVICES]),
             ledgers: BTreeMap::new(),
         })
+    }
+
+    /// The command that enables what `level` allows, unless that is enabled.
+    pub fn next_step(&self, level: Level, now: Timestamp) -> Option<ShardCommand> {
+        if level >= Level::DEVICE_COUNTS {
+            (!self.counts_devices).then_some(ShardCommand::EnableDeviceCounts(now))
+        } else {
+            (level >= Level::METERING && !self.is_enabled).then_some(ShardCommand::EnableMetering(now))
+        }
     }
 
     /// `existing` are the tenants that have devices, and so may have had usage before `at`.
@@ -47,9 +70,9 @@ impl ShardMetering {
         rows: &mut RowWriter<'_>,
     ) -> io::Result<()> {
         if !std::mem::replace(&mut self.is_enabled, true) {
-            rows.put(rows.space.key(RowKind::MeteringEnabled), vec![1]);
+            rows.put(rows.space.key(RowKind::MeteringEnabled), vec![METERS]);
             for tenant in existing {
-                let ledger = self.ledger(tenant, store, rows.space)?;
+                let ledger = load(&mut self.ledgers, tenant, store, rows.space)?;
                 ledger.counted_since = Some(at);
                 ledger.advance(at, rows);
             }
@@ -57,28 +80,49 @@ impl ShardMetering {
         Ok(())
     }
 
+    /// Each tenant starts with its next event. Call [`Self::enable`] first.
+    pub fn enable_device_counts(&mut self, rows: &mut RowWriter<'_>) {
+        self.counts_devices = true;
+        rows.put(rows.space.key(RowKind::MeteringEnabled), vec![COUNTS_DEVICES]);
+    }
+
     pub fn ledger(
         &mut self,
-        tenant: TenantId,
+        (tenant, census): (TenantId, &TenantDeviceCounts),
         store: &dyn StateStore,
         space: KeySpace,
     ) -> io::Result<&mut UsageLedger> {
-        Ok(match self.ledgers.entry(tenant) {
-            Entry::Occupied(known) => known.into_mut(),
-            Entry::Vacant(missing) => {
-                let stored = store.get(&ledger::head_key(space, tenant))?;
-                missing.insert(
-                    stored
-                        .map_or(Ok(UsageLedger::new(tenant)), |bytes| codec::decode(&bytes))
-                        .map_err(invalid)?,
-                )
-            }
-        })
+        let ledger = load(&mut self.ledgers, tenant, store, space)?;
+        if self.counts_devices && ledger.quarters.is_none() {
+            ledger.quarters = Some(QuarterLedger::new(ledger.current, census.of(tenant)));
+        }
+        Ok(ledger)
     }
 
     pub fn drain(&mut self, rows: &mut RowWriter<'_>) {
         self.ledgers.values_mut().for_each(|ledger| ledger.drain(rows));
     }
+}
+
+fn load<'a>(
+    ledgers: &'a mut BTreeMap<TenantId, UsageLedger>,
+    tenant: TenantId,
+    store: &dyn StateStore,
+    space: KeySpace,
+) -> io::Result<&'a mut UsageLedger> {
+    Ok(match ledgers.entry(tenant) {
+        Entry::Occupied(known) => known.into_mut(),
+        Entry::Vacant(missing) => missing.insert(UsageLedger::load(store, space, tenant)?),
+    })
+}
+
+/// Whether the item comes from the device or module itself, and not from an operator, a job or a rule.
+pub fn is_activity(item: &ShardBatchItem) -> bool {
+    item.events.iter().any(|event| match event {
+        Event::TelemetryRecorded(_) | Event::SessionOpened(_) => true,
+        Event::TwinSectionChanged(change) => change.section == TwinSection::Reported && change.ordinal != 0,
+        _ => false,
+    })
 }
 
 /// Counts an applied item. `before` is the device's telemetry head before the item, and `after` its state after it.

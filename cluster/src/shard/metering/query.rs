@@ -6,12 +6,15 @@ use std::io;
 
 use actors::id::TenantId;
 use actors::time::Timestamp;
-use actors::usage::{DAY_MS, HOUR_MS};
+use actors::usage::{quarter_of, DAY_MS, HOUR_MS};
 use actors::wire::codec;
 
-use super::ledger::{head_key, reading_key, MeterReading, UsageLedger, HEARTBEAT_AFTER_MS};
-use crate::api::{UsageCounts, UsageReport};
+use super::day::{day_key, DayReader, QUARTERS_PER_DAY};
+use super::ledger::{reading_key, MeterReading, UsageLedger, HEARTBEAT_AFTER_MS};
+use super::quarters::QuarterLedger;
+use crate::api::{PeriodUsage, UsageCounts, UsageReport};
 use crate::keys::{KeyRange, KeySpace};
+use crate::shard::census::TenantDeviceCounts;
 use crate::shard::rows::invalid;
 use crate::state_kinds::RowKind;
 use crate::storage::StateView;
@@ -19,7 +22,16 @@ use crate::storage::StateView;
 /// Stepping over more rows than this costs more than a seek.
 const SKIPPED_ROWS_MAX: u64 = 8;
 
-/// The usage between consecutive `boundaries`, which are ascending whole hours.
+/// A tenant's state at the start of a quarter-hour.
+struct BoundaryState {
+    reading: MeterReading,
+    registered: u64,
+    /// Since the previous boundary.
+    active: i64,
+    is_rounded: bool,
+}
+
+/// The usage between consecutive `boundaries`, which are ascending quarter-hours.
 pub fn read(
     view: &dyn StateView,
     space: KeySpace,
@@ -27,30 +39,105 @@ pub fn read(
     boundaries: &[Timestamp],
     now: Timestamp,
 ) -> io::Result<UsageReport> {
-    let mut report = UsageReport::default();
+    let mut report: UsageReport = UsageReport::default();
     if view.get(&space.key(RowKind::MeteringEnabled))?.is_none() {
         report.counted_since = Some(now);
     }
+    let (census, mut periods) = (TenantDeviceCounts::read(view, space)?, Vec::new());
     for &tenant in tenants {
-        let Some(head) = view.get(&head_key(space, tenant))? else {
-            continue;
-        };
-        let ledger: UsageLedger = codec::decode(&head).map_err(invalid)?;
+        let mut ledger = UsageLedger::load(view, space, tenant)?;
         report.counted_since = report.counted_since.max(ledger.counted_since);
-        let readings = readings_at(view, space, &ledger, boundaries)?;
-        let totals: Vec<_> = readings
-            .iter()
-            .zip(boundaries)
-            .map(|(reading, time)| reading.totals_at(now.min(*time)))
-            .collect();
-        let periods = (0..)
-            .zip(totals.windows(2))
-            .map(|(index, pair)| ((tenant, index), pair[1].since(&pair[0])));
-        report
-            .periods
-            .extend(periods.filter(|(_, counts)| *counts != UsageCounts::default()));
+        // Without one, the tenant has had no event since the shard began to count devices.
+        let stored = ledger.quarters.take();
+        let quarters = stored.unwrap_or_else(|| QuarterLedger::new(ledger.current, census.of(tenant)));
+        let hourly = boundaries.partition_point(|time| *time <= quarters.hourly_until);
+        let mut states = hourly_states(view, space, &ledger, &boundaries[..hourly])?;
+        add_quarter_states(view, space, (&ledger, &quarters), boundaries, &mut states)?;
+        for (index, (times, states)) in (0..).zip(boundaries.windows(2).zip(states.windows(2))) {
+            let [before, after] = [0, 1].map(|end| states[end].reading.totals_at(now.min(times[end])));
+            let [from, to] = [times[0], times[1]].map(quarter_of);
+            let period = PeriodUsage {
+                counts: after.since(&before),
+                active_devices: states[1].active,
+                registered_devices: states[1].registered as i64,
+                lacks_active_devices: !quarters.has_counted(from, to),
+                lacks_registered_devices: times[1] <= quarters.hourly_until,
+                is_rounded: states[0].is_rounded || states[1].is_rounded,
+                split_balance: quarters.split_balance(to),
+            };
+            periods.extend((period != PeriodUsage::default()).then_some(((tenant, index), period)));
+        }
     }
+    report.periods = periods.into_iter().collect();
     Ok(report)
+}
+
+/// Appends the states at the remaining `times`.
+fn add_quarter_states(
+    view: &dyn StateView,
+    space: KeySpace,
+    (ledger, quarters): (&UsageLedger, &QuarterLedger),
+    times: &[Timestamp],
+    states: &mut Vec<BoundaryState>,
+) -> io::Result<()> {
+    let next_day = |states: &[BoundaryState]| Some(quarter_of(*times.get(states.len())?) / QUARTERS_PER_DAY);
+    let add = |(day, row): (u32, &[u8]), last_day: u32, states: &mut Vec<BoundaryState>| -> io::Result<()> {
+        let mut reader = DayReader::new(day, row)?;
+        while next_day(states).is_some_and(|next| next <= last_day) {
+            reader.advance_to(quarter_of(times[states.len()]))?;
+            let previous = states.len().checked_sub(1).map(|index| quarter_of(times[index]));
+            states.push(BoundaryState {
+                reading: reader.reading,
+                registered: reader.registered,
+                active: previous.map_or(0, |from| reader.active_since(from)),
+                is_rounded: false,
+            });
+        }
+        Ok(())
+    };
+    let today = quarters.today(&ledger.current);
+    while let Some(first) = next_day(states).filter(|day| *day < today.number) {
+        let [from, to] = [first, today.number].map(|day| day_key(space, ledger.tenant, day));
+        let (known, mut result) = (states.len(), Ok(()));
+        view.scan(&from, &to, &mut |key, row| {
+            let day = key.last_chunk().map_or(0, |day| u32::from_be_bytes(*day));
+            if next_day(states).is_some_and(|next| next <= day) {
+                result = add((day, row), day, states);
+            }
+            result.is_ok() && next_day(states).is_some_and(|next| u64::from(next - day) <= SKIPPED_ROWS_MAX)
+        })?;
+        result?;
+        if states.len() == known {
+            break;
+        }
+    }
+    add((today.number, &today.row), u32::MAX, states)
+}
+
+/// The states at times that were metered only by the hour.
+fn hourly_states(
+    view: &dyn StateView,
+    space: KeySpace,
+    ledger: &UsageLedger,
+    times: &[Timestamp],
+) -> io::Result<Vec<BoundaryState>> {
+    let [starts, ends] = [0, HOUR_MS - 1].map(|shift| {
+        let hours = times.iter().map(|time| Timestamp((time.0 + shift) / HOUR_MS * HOUR_MS));
+        hours.collect::<Vec<_>>()
+    });
+    let readings = readings_at(view, space, ledger, &starts)?;
+    let later = if starts == ends {
+        Vec::new()
+    } else {
+        readings_at(view, space, ledger, &ends)?
+    };
+    let states = readings.into_iter().enumerate().map(|(index, reading)| BoundaryState {
+        reading,
+        registered: 0,
+        active: 0,
+        is_rounded: later.get(index).is_some_and(|later| later.at != reading.at),
+    });
+    Ok(states.collect())
 }
 
 fn readings_at(

@@ -2,11 +2,11 @@
 
 use actors::device::{Command, Precondition};
 use actors::usage::{DAY_MS, HOUR_MS};
+use actors::wire::codec;
 use proptest::prelude::*;
 
 use super::*;
 use crate::api::{UsageCounts, UsageEvent};
-use crate::feed::ShardCommand;
 use crate::payload::PAYLOAD_FEED;
 use crate::raft::machine::{hash_rows, GroupMachine};
 use crate::shard::apply::ShardApply;
@@ -27,18 +27,21 @@ fn usage(store: &dyn StateStore, space: KeySpace, hours: &[u64]) -> Vec<UsageCou
     let times: Vec<_> = hours.iter().map(|hour| Timestamp(START + hour * HOUR_MS)).collect();
     let report = query::read(&*store.view(), space, &[TENANT], &times, Timestamp(u64::MAX)).unwrap();
     (0..hours.len() as u32 - 1)
-        .map(|index| report.periods.get(&(TENANT, index)).copied().unwrap_or_default())
+        .map(|index| report.periods.get(&(TENANT, index)).copied().unwrap_or_default().counts)
         .collect()
 }
 
 /// Each event is a message at a minute after `START`, with a change of the connections.
 fn write(store: &dyn StateStore, (space, tenant): (KeySpace, TenantId), events: impl IntoIterator<Item = (u64, i64)>) {
     let batch = RowWriter::collect(space, |rows| {
+        let mut device = DeviceUsage::default();
         let mut ledger = UsageLedger::new(tenant);
+        ledger.quarters = Some(QuarterLedger::new(ledger.current, 0));
         for (minute, connections) in events {
             let reading = ledger.advance(Timestamp(START + minute * 60_000), rows);
             reading.totals.messages += 1;
             reading.connections += connections;
+            ledger.count_active(&mut device);
         }
         ledger.drain(rows);
         Ok(())
@@ -187,14 +190,14 @@ fn measure_a_year_of_100_tenants() {
         })
     };
     for ledger in spaces().flat_map(|space| tenants.iter().map(move |tenant| (space, *tenant))) {
-        write(&store, ledger, (0..=365 * 24).map(|hour| (hour * 60, 1)));
+        write(&store, ledger, (0..=366 * 96).map(|quarter| (quarter * 15, 1)));
     }
     store.flush().unwrap();
-    for days in [365, 30, 1] {
+    for (days, offset_ms) in [(365, 0), (30, 0), (1, 0), (30, 73 * 900_000), (1, 73 * 900_000)] {
         let times: Vec<_> = (0..365)
             .step_by(days)
             .chain([365])
-            .map(|day| Timestamp(START + day * DAY_MS))
+            .map(|day| Timestamp(START + day * DAY_MS + offset_ms))
             .collect();
         let started = std::time::Instant::now();
         let reports =
@@ -202,10 +205,10 @@ fn measure_a_year_of_100_tenants() {
         assert_eq!(
             reports
                 .flat_map(|it| it.periods.into_values())
-                .map(|it| it.messages)
+                .map(|it| it.counts.messages)
                 .sum::<i64>(),
-            16 * 100 * 365 * 24
+            16 * 100 * 365 * 96
         );
-        println!("periods of {days} days: {:?}", started.elapsed());
+        println!("periods of {days} days at {offset_ms} ms: {:?}", started.elapsed());
     }
 }

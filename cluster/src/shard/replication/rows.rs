@@ -3,6 +3,7 @@
 use std::io;
 
 use actors::id::{NodeId, TenantId};
+use actors::level::Level;
 use actors::wire::codec;
 use bytes::Bytes;
 
@@ -14,7 +15,7 @@ use crate::keys::{self, KeyRange, KeySpace, GENERATION_PREFIX_LEN};
 use crate::raft::machine::{GroupShared, RowWriter};
 use crate::shard::packs;
 use crate::shard::tombstones::VersionFloors;
-use crate::state_kinds::InReplication;
+use crate::state_kinds::{InReplication, RowKind};
 use crate::storage::StateView;
 
 /// Index rows that one log entry scans to delete a tenant's.
@@ -32,6 +33,9 @@ pub fn digest(view: &dyn StateView, space: KeySpace, tenant: TenantId) -> io::Re
         .filter(|range| !keys::is_replica_local(&range.from))
     {
         packs::visit_canonical_range(view, space, range, &mut |key, value| {
+            let Some(value) = without_device_counts(key, value) else {
+                return;
+            };
             for part in [&key[GENERATION_PREFIX_LEN..], value] {
                 hasher.update(&(part.len() as u64).to_le_bytes());
                 hasher.update(part);
@@ -40,6 +44,17 @@ pub fn digest(view: &dyn StateView, space: KeySpace, tenant: TenantId) -> io::Re
     }
     hasher.update(&codec::encode(&VersionFloors::read(view, space)?.of(tenant)));
     Ok(hasher.digest128())
+}
+
+/// A row as it is below [`actors::level::Level::DEVICE_COUNTS`]. Each stamp starts to count devices when it reaches
+/// that level, so two stamps can differ in the rest.
+fn without_device_counts<'a>(key: &[u8], value: &'a [u8]) -> Option<&'a [u8]> {
+    let is_of = |kind| keys::after_kind(key, kind).is_some();
+    if is_of(RowKind::Device) {
+        Some(crate::shard::rows::core_without_activity(value))
+    } else {
+        (!is_of(RowKind::UsageQuarter) && !is_of(RowKind::UsageDay)).then_some(value)
+    }
 }
 
 /// Deletes the next of the tenant's index rows, and returns the key to continue at.
@@ -94,6 +109,7 @@ pub struct TenantSnapshot {
     tenant: TenantId,
     header: SnapshotHeader,
     split: Option<ShardSplit>,
+    omits_device_counts: bool,
 }
 
 impl TenantSnapshot {
@@ -113,7 +129,13 @@ impl TenantSnapshot {
             tenant,
             header,
             split,
+            omits_device_counts: false,
         })
+    }
+
+    /// Limits the pages to what a stamp at `level` can store.
+    pub fn limit_to(&mut self, level: Level) {
+        self.omits_device_counts = level < Level::DEVICE_COUNTS;
     }
 
     /// Describes the rows from the name `from` on. Blocks.
@@ -156,6 +178,12 @@ impl TenantSnapshot {
                         return false;
                     }
                     scanned += key.len() + value.len();
+                    let value = if self.omits_device_counts {
+                        without_device_counts(key, value)
+                    } else {
+                        Some(value)
+                    };
+                    let Some(value) = value else { return true };
                     let value = match self.split {
                         _ if keys::parse_index_tenant(key).is_some_and(|tenant| tenant != self.tenant) => None,
                         Some(split) => split

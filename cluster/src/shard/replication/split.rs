@@ -55,6 +55,9 @@ impl ShardSplit {
         key: &[u8],
         value: &[u8],
     ) -> io::Result<Option<Vec<u8>>> {
+        if let Some(tenant) = keys::after_kind(key, RowKind::UsageQuarter).and_then(|_| keys::tenant_of(key)) {
+            return crate::shard::metering::split_head((view, space), self, (tenant, value)).map(Some);
+        }
         let Some(job) = keys::after_kind(key, RowKind::ExecutionCounts) else {
             return Ok(self.row_by_itself(key, value));
         };
@@ -151,6 +154,7 @@ impl ShardSplit {
             // These are never replicated.
             ShardCommand::EnableFeeds
             | ShardCommand::EnableMetering(_)
+            | ShardCommand::EnableDeviceCounts(_)
             | ShardCommand::ExpireSessions { .. }
             | ShardCommand::Archive(_)
             | ShardCommand::Outbox(_) => true,

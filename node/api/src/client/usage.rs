@@ -18,7 +18,12 @@ const REPORT_DEADLINE: Duration = Duration::from_secs(70);
 
 impl ApiClient {
     pub async fn usage(self, params: UsageParams) -> Result<UsageView> {
-        let query = query(&[("from", params.from), ("to", params.to), ("by", params.by)]);
+        let query = query(&[
+            ("from", params.from),
+            ("to", params.to),
+            ("by", params.by),
+            ("time_zone", params.time_zone),
+        ]);
         self.with_deadline(REPORT_DEADLINE)
             .get_as(&format!("/api/v1/usage{query}"))
             .await

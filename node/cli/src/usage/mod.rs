@@ -5,36 +5,18 @@ mod chatty;
 use clap::{Args, Subcommand};
 use node_api::usage::{UsageParams, UsageRow, UsageView};
 use node_cost::units::{bytes, count};
-use serde_json::{json, Value};
 
 use crate::device::{client, ClusterTarget};
 use crate::failure::{CliError, Exit};
 use crate::output::{self, Format};
-use crate::{csv, value_parsers};
-
-const CSV_COLUMNS: [&str; 14] = [
-    "tenant",
-    "from",
-    "to",
-    "messages",
-    "bytes",
-    "units_4k",
-    "units_5k",
-    "twin_updates",
-    "messages_to_devices",
-    "method_calls",
-    "connects",
-    "connected_minutes",
-    "stored_bytes",
-    "archive_bytes",
-];
+use crate::value_parsers;
 
 #[derive(Args, Clone, Debug)]
 #[command(args_conflicts_with_subcommands = true)]
 pub struct UsageArgs {
     #[command(subcommand)]
     command: Option<UsageCommand>,
-    /// Start: a month (2026-11), a UTC date, a time, or relative (-7d); rounded down to the hour
+    /// Start: a month (2026-11), a date, a time, or relative (-7d); rounded down to the hour
     #[arg(long, value_name = "TIME", default_value = "-30d", allow_hyphen_values = true, value_parser = value_parsers::trimmed)]
     from: String,
     /// End, exclusive [default: now]
@@ -43,6 +25,9 @@ pub struct UsageArgs {
     /// One row per tenant, or per tenant and hour, day or month
     #[arg(long, value_name = "GROUPING", default_value = "tenant")]
     by: Vec<String>,
+    /// IANA time zone of dates, days and months, such as Asia/Kolkata [default: UTC]
+    #[arg(long, value_name = "ZONE", value_parser = value_parsers::trimmed)]
+    time_zone: Option<String>,
     #[command(flatten)]
     target: ClusterTarget,
 }
@@ -64,6 +49,7 @@ pub async fn run(args: UsageArgs, format: Format) -> Result<(), CliError> {
         from: Some(args.from),
         to: args.to,
         by: Some(args.by.join(",")),
+        time_zone: args.time_zone,
         ..UsageParams::default()
     };
     let response = client(&args.target)?.usage(params).await?;
@@ -71,17 +57,7 @@ pub async fn run(args: UsageArgs, format: Format) -> Result<(), CliError> {
     match format {
         Format::Json => output::json(&response.raw),
         Format::Table => print_table(usage),
-        Format::Csv => {
-            output::text(&csv::header(CSV_COLUMNS.into_iter().chain(["complete"])));
-            for row in usage.items.iter().map(|row| json!(row)) {
-                output::text(&csv::line(
-                    CSV_COLUMNS
-                        .iter()
-                        .map(|column| &row[column])
-                        .chain([&Value::Bool(usage.complete)]),
-                ));
-            }
-        }
+        Format::Csv => output::text(&node_usage::to_csv(usage)),
     }
     usage
         .warnings
@@ -112,12 +88,19 @@ fn print_table(usage: &UsageView) {
             bytes(it.stored_bytes as f64),
             bytes(it.archive_bytes as f64),
         ]);
+        let known = |devices: Option<i64>| devices.map_or("unknown".to_owned(), |it| count(it as f64));
+        cells.extend([it.active_devices, it.registered_devices].map(known));
         cells
     };
     output::line(&format!(
-        "usage from {} to {} UTC",
+        "usage from {} to {} {}",
         minute(&usage.from),
-        minute(&usage.to)
+        minute(&usage.to),
+        if usage.time_zone.is_empty() {
+            "UTC"
+        } else {
+            &usage.time_zone
+        }
     ));
     let header = [
         "tenant",
@@ -130,6 +113,8 @@ fn print_table(usage: &UsageView) {
         "connected minutes",
         "stored",
         "archive",
+        "active devices",
+        "registered",
     ];
     output::table(&header, usage.items.iter().map(row).collect());
 }

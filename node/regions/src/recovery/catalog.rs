@@ -108,7 +108,7 @@ impl StampService {
     /// baseline, because this stamp's contains changes that were never replicated.
     async fn common_baseline(&self, tenant: TenantId, peer: &str) -> Result<FailoverBaseline> {
         let (own_epoch, own) = self.cluster.local_catalog()?.first_failover_baseline(tenant)?;
-        if self.level_of_fenced(peer).await? < Level::RESYNC {
+        if self.level_of_peer(peer).await? < Level::RESYNC {
             return Ok(own);
         }
         let theirs: Option<(u64, FailoverBaseline)> = self.call_peer(peer, LinkRequest::Baseline { tenant }).await?;

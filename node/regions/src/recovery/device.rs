@@ -71,7 +71,7 @@ impl StampService {
     }
 
     /// A released version rejects the request.
-    pub(super) async fn level_of_fenced(&self, peer: &str) -> Result<Level> {
+    pub(crate) async fn level_of_peer(&self, peer: &str) -> Result<Level> {
         match self.call_peer(peer, LinkRequest::FeatureLevel).await {
             Err(StampError::Conflict(_)) => Ok(Level::STAMPS),
             result => result,
@@ -92,7 +92,7 @@ impl StampService {
             known,
         };
         match self.call_peer(peer, request).await {
-            Err(StampError::Conflict(_)) if self.level_of_fenced(peer).await? < Level::RESYNC => {
+            Err(StampError::Conflict(_)) if self.level_of_peer(peer).await? < Level::RESYNC => {
                 self.call_peer(peer, LinkRequest::Unreplicated { tenant, shard, from })
                     .await
             }

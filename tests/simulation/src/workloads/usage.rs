@@ -37,7 +37,7 @@ async fn stored(node: &Cluster) -> Result<u64, CallError> {
 async fn metered(node: &Cluster) -> Result<u64, CallError> {
     let period = [Timestamp(DAY_MS), Timestamp(1_000_000 * DAY_MS)];
     let report = node_usage::tenant_usage(node, &[TenantId::DEFAULT], &period, REQUEST_DEADLINE).await;
-    let messages = report.periods.values().map(|counts| counts.messages as u64).sum();
+    let messages = report.periods.values().map(|it| it.counts.messages as u64).sum();
     report
         .missing_shards
         .is_empty()
