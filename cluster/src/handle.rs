@@ -12,6 +12,7 @@ mod methods;
 mod modules;
 pub(crate) mod search;
 mod shutdown;
+mod slos;
 mod spellings;
 mod status;
 mod storage_health;

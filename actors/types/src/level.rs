@@ -174,6 +174,8 @@ impl Level {
     pub const SLO_PERIODS: Self = Self(3);
     /// Shards meter usage by the quarter-hour, and count active and registered devices.
     pub const DEVICE_COUNTS: Self = Self(3);
+    /// Nodes report their probes for SLOs, and shards count the messages to devices that are overdue.
+    pub const SLO_PROBES: Self = Self(3);
     /// The highest level that this binary supports.
     pub const MAX_SUPPORTED: Self = Self(3);
 

@@ -3,14 +3,14 @@
 //! Called for every device message from all threads. For a tenant without a quota, the check is a single atomic read.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
 use actors::id::TenantId;
 
 use super::{QuotaKind, TenantUsage};
-use crate::slo::SliCounters;
+use crate::slo::{ProbeState, SliCounters};
 
 /// Allowed burst, as time at the permitted rate.
 const BURST: Duration = Duration::from_millis(500);
@@ -190,8 +190,7 @@ impl Drop for ConnectionSlot {
 pub struct Meters {
     /// Identifies this process, whose counts began at zero.
     pub boot: u64,
-    /// The shards that this node leads while its disk or memory is full. Updated only while SLOs exist.
-    pub blocked_shards: AtomicU16,
+    pub probes: ProbeState,
     start: Instant,
     by_tenant: RwLock<BTreeMap<TenantId, Arc<Meter>>>,
 }
@@ -200,7 +199,7 @@ impl Meters {
     pub fn new(start: Instant, boot: u64) -> Self {
         Self {
             boot,
-            blocked_shards: AtomicU16::new(0),
+            probes: ProbeState::default(),
             start,
             by_tenant: RwLock::default(),
         }
@@ -226,6 +225,11 @@ impl Meters {
     pub(super) fn retain(&self, exists: impl Fn(TenantId) -> bool) {
         let mut known = self.by_tenant.write().unwrap_or_else(PoisonError::into_inner);
         known.retain(|tenant, meter| exists(*tenant) || Arc::strong_count(meter) > 1);
+    }
+
+    /// See [`SliCounters::note_disruption`].
+    pub fn note_disruption(&self, age: Duration) {
+        self.all().iter().for_each(|(_, meter)| meter.slis.note_disruption(age));
     }
 
     pub fn uptime(&self) -> Duration {

@@ -32,6 +32,7 @@ pub mod scrubbing;
 pub mod security;
 mod service;
 pub mod settings;
+pub mod slos;
 pub mod spellings;
 pub mod stamps;
 #[cfg(test)]

@@ -54,6 +54,7 @@ use super::replicas::{
 };
 use super::security::{GetSecurityReport, NodeSecurityReport};
 use super::settings::{AwaitSettings, CountExcess, ExcessPage};
+use super::slos::{CountOverdue, NodeProbeSample, OverdueCounts, SampleProbes};
 use super::spellings::{FindSpellings, IdSpellings};
 use super::stamps::{StampCall, StampReply};
 use super::unevaluated::CountUnevaluated;
@@ -206,6 +207,8 @@ requests! {
     SortDevices,
     ReadDevices,
     ReadSloTotals,
+    SampleProbes,
+    CountOverdue,
 }
 
 one_of! {
@@ -285,6 +288,8 @@ one_of! {
         SloTotals(Vec<Vec<crate::slo::history::SloTotals>>),
         UsageWithDevices(UsageReport),
         Sorted(SortedPage),
+        Probes(NodeProbeSample),
+        Overdue(OverdueCounts),
     }
 }
 

@@ -187,9 +187,9 @@ pub struct SampleSlis;
 pub struct NodeSliSample {
     pub boot: u64,
     pub uptime: Duration,
-    /// The shards that it leads in contact with a quorum.
+    /// The shards that it leads in contact with a quorum. Only evaluators of feature level 2 read it.
     pub led: Vec<ShardId>,
-    /// The shards that it leads while it accepts no telemetry.
+    /// Unused, but part of the format.
     pub blocked_shards: u16,
     pub tenants: BTreeMap<TenantId, SliSample>,
 }
@@ -215,7 +215,7 @@ impl NodeRequest for SampleSlis {
                 .filter(|group| group.role().leading && has_quorum(group))
                 .map(|group| group.shard)
                 .collect(),
-            blocked_shards: service.meters.blocked_shards.load(std::sync::atomic::Ordering::Relaxed),
+            blocked_shards: 0,
             tenants: meters
                 .filter_map(|(tenant, meter)| Some((tenant, meter.slis.sample()?)))
                 .collect(),
@@ -280,7 +280,7 @@ impl NodeRequest for ReadSloTotals {
 }
 
 /// Runs `rows` on the scan thread, once all acknowledged writes are applied.
-async fn scan_current<T: Send + 'static>(
+pub(super) async fn scan_current<T: Send + 'static>(
     service: &RequestService,
     shard: ShardId,
     rows: impl FnOnce(&GroupShared, KeySpace, &dyn StateView) -> std::io::Result<T> + Send + 'static,

@@ -67,6 +67,7 @@ pub struct ShardApply {
     feed_appended: Arc<Notify>,
     feed_waiters: Arc<FeedWaiters>,
     telemetry_sizes: Arc<TelemetrySizes>,
+    late_deliveries: Arc<super::late_deliveries::LateDeliveries>,
     /// Computes the digests of replicated tenants.
     hashing: Option<Arc<BackgroundWorker>>,
     is_salvaging: bool,
@@ -84,6 +85,7 @@ impl ShardApply {
             conflict_changes: shared.published().conflict_changes.clone(),
             feed_appended: shared.published().feed_appended.clone(),
             feed_waiters: shared.published().feed_waiters.clone(),
+            late_deliveries: shared.published().late_deliveries.clone(),
             telemetry_sizes: shared.published().telemetry_sizes.clone(),
             hashing: Some(shared.hashing.clone()),
             is_salvaging: false,
@@ -131,7 +133,7 @@ impl ShardApply {
             logs,
             ..
         } = &mut self.tables;
-        let index = &self.index;
+        let (index, late_deliveries) = (&self.index, &self.late_deliveries);
         // Both stamps of a replicated tenant must count the same items, whenever each enabled metering.
         let is_metered = metering.is_enabled || logs.get(item.key.tenant).is_some();
         let mut ledger = is_metered
@@ -147,6 +149,7 @@ impl ShardApply {
                 let purged = matches!(item.events[..], [Event::TombstonePurged])
                     .then(|| VersionFloor::from_state(&cached.state));
                 let telemetry = cached.state.telemetry.clone();
+                late_deliveries.observe(&cached.state, item);
                 let outcome = change(cached, (at, position), item, (tallies, feeds, rows));
                 if before != cached.state.registration.is_some() && item.key.device.is_device() {
                     census.count(item.key.tenant, before, !before);

@@ -122,7 +122,7 @@ impl EventJournal for ShardJournal {
             return ticket;
         }
         if let Some(meters) = self.meters.get() {
-            super::messages::count_deliveries(&item, &self.group.shared, meters);
+            super::messages::count_deliveries(&item, &self.group.shared, meters, self.level.get());
         }
         let mut waiting = self.waiting.borrow_mut();
         // If a batch is waiting, the task has already been woken, and waits for its tick or a permit.

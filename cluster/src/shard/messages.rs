@@ -3,12 +3,15 @@
 //! `actors::device` defines their semantics. This module writes the rows that events call for, and reads them.
 
 use std::io;
+use std::sync::Arc;
+use std::time::Duration;
 
 use actors::device::{
     CloudToDeviceMessage, DeadLetterEntry, DeliveryOutcome, DeviceState, Event, MessageQueueState, MessageQueued,
     MessagesView, QueuedMessage, TakenMessage,
 };
 use actors::id::DeviceKey;
+use actors::level::{CurrentLevel, Level};
 use actors::ports::Submission;
 use actors::time::Timestamp;
 use actors::wire::codec;
@@ -170,7 +173,8 @@ pub fn count(events: &[Event]) {
 }
 
 /// Counts the messages that end in `item` for delivery SLOs. A message that the device rejects was delivered.
-pub fn count_deliveries(item: &Submission, shared: &GroupShared, meters: &Meters) {
+/// [`super::late_deliveries`] finds those that have missed the threshold, once all nodes support that.
+pub fn count_deliveries(item: &Submission, shared: &GroupShared, meters: &Meters, level: Option<&Arc<CurrentLevel>>) {
     let mut queue = None;
     for event in &item.events {
         let Event::MessageEnded { number, outcome, .. } = event else {
@@ -182,21 +186,22 @@ pub fn count_deliveries(item: &Submission, shared: &GroupShared, meters: &Meters
         else {
             return;
         };
-        let latency = match outcome {
+        let state = queue.get_or_insert_with(|| super::rows::applied(shared, &item.key).unwrap_or_default());
+        // A message that is not applied yet has just been queued.
+        let enqueued_at = state.messages().queued(*number).map_or(item.at, |it| it.enqueued_at);
+        let age = Duration::from_millis(item.at.0.saturating_sub(enqueued_at.0));
+        let is_delivered = match outcome {
             DeliveryOutcome::Purged => continue,
-            DeliveryOutcome::Expired | DeliveryOutcome::MaxDeliveries => None,
-            DeliveryOutcome::Completed | DeliveryOutcome::Rejected => {
-                // The message was applied before it was sent.
-                let state = queue.get_or_insert_with(|| super::rows::applied(shared, &item.key).unwrap_or_default());
-                let Some(message) = state.messages().queue.iter().find(|message| message.number == *number) else {
-                    continue;
-                };
-                Some(std::time::Duration::from_millis(
-                    item.at.0.saturating_sub(message.enqueued_at.0),
-                ))
-            }
+            DeliveryOutcome::Expired | DeliveryOutcome::MaxDeliveries => false,
+            DeliveryOutcome::Completed | DeliveryOutcome::Rejected => true,
         };
-        meter.slis.record(SloIndicator::Delivery, latency, 1);
+        if level.is_some_and(|level| level.get() >= Level::SLO_PROBES) {
+            meter.slis.record_timely_delivery(age, is_delivered);
+        } else {
+            meter
+                .slis
+                .record(SloIndicator::Delivery, is_delivered.then_some(age), 1);
+        }
     }
 }
 

@@ -17,6 +17,7 @@ pub mod expiry;
 pub mod fence;
 pub mod job_executions;
 pub mod journal;
+pub mod late_deliveries;
 pub mod live;
 pub mod messages;
 pub mod metering;

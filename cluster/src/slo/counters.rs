@@ -9,8 +9,14 @@ use std::time::Duration;
 
 use actors::time::Timestamp;
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 
 use super::{Objective, SloIndicator};
+
+/// How long devices may take to reconnect after a disruption.
+pub const RECOVERY_PERIOD: Duration = Duration::from_secs(300);
+/// Signs that are further apart belong to separate disruptions.
+const DISRUPTION_PAUSE_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EventCounts {
@@ -64,6 +70,24 @@ pub struct SliSample {
     pub gauges: TenantGauges,
 }
 
+/// Lets the evaluator count a message once if it fails first, and arrives after a reconnect.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecoveryCounts {
+    /// The bad events that stored nothing.
+    pub failed: u64,
+    /// The good events that were late after all, because they had waited on the device.
+    pub delayed: u64,
+}
+
+/// A period in which the cluster disconnected devices or turned them away.
+#[derive(Clone, Copy, Debug)]
+pub struct Disruption {
+    /// The last sign of it.
+    pub noted_at: Instant,
+    /// Until `noted_at`.
+    pub length: Duration,
+}
+
 #[derive(Debug)]
 struct SliCounter {
     id: (String, Timestamp),
@@ -71,6 +95,8 @@ struct SliCounter {
     threshold: Duration,
     good: AtomicU64,
     bad: AtomicU64,
+    failed: AtomicU64,
+    delayed: AtomicU64,
 }
 
 #[derive(Debug, Default)]
@@ -79,6 +105,7 @@ pub struct SliCounters {
     indicators: AtomicU8,
     counters: RwLock<Vec<SliCounter>>,
     gauges: Mutex<TenantGauges>,
+    disruption: Mutex<Option<Disruption>>,
 }
 
 impl SliCounters {
@@ -97,7 +124,59 @@ impl SliCounters {
         for counter in counters.iter().filter(|counter| counter.indicator == indicator) {
             let is_good = latency.is_some_and(|latency| latency <= counter.threshold);
             if is_good { &counter.good } else { &counter.bad }.fetch_add(count, Relaxed);
+            if latency.is_none() {
+                counter.failed.fetch_add(count, Relaxed);
+            }
         }
+    }
+
+    /// Counts a message that has left its queue at `age`, unless it was overdue by then.
+    pub fn record_timely_delivery(&self, age: Duration, is_delivered: bool) {
+        let counters = self.counters.read().unwrap_or_else(PoisonError::into_inner);
+        let is_timely = |it: &&SliCounter| it.indicator == SloIndicator::Delivery && age <= it.threshold;
+        for counter in counters.iter().filter(is_timely) {
+            if is_delivered { &counter.good } else { &counter.bad }.fetch_add(1, Relaxed);
+        }
+    }
+
+    /// Corrects telemetry that was recorded with `latency`, but had waited on its device before.
+    pub fn record_delayed(&self, latency: Duration, waited: Duration) {
+        let counters = self.counters.read().unwrap_or_else(PoisonError::into_inner);
+        for counter in counters.iter().filter(|it| it.indicator == SloIndicator::Ingest) {
+            if (latency..latency + waited).contains(&counter.threshold) {
+                counter.delayed.fetch_add(1, Relaxed);
+            }
+        }
+    }
+
+    /// Notes that the tenant's devices may have been unable to send for the last `age`.
+    pub fn note_disruption(&self, age: Duration) {
+        if self.is_counting(SloIndicator::Ingest) {
+            let earlier = self
+                .disruption()
+                .filter(|it| it.noted_at.elapsed() < age + DISRUPTION_PAUSE_MAX);
+            let earlier = earlier.map(|it| it.noted_at.elapsed() + it.length);
+            *self.disruption.lock().unwrap_or_else(PoisonError::into_inner) = Some(Disruption {
+                noted_at: Instant::now(),
+                length: age.max(earlier.unwrap_or_default()),
+            });
+        }
+    }
+
+    /// The disruption from which devices may still be returning.
+    pub fn disruption(&self) -> Option<Disruption> {
+        let disruption = *self.disruption.lock().unwrap_or_else(PoisonError::into_inner);
+        disruption.filter(|it| it.noted_at.elapsed() < RECOVERY_PERIOD)
+    }
+
+    pub(crate) fn sample_recovery(&self) -> BTreeMap<(String, Timestamp), RecoveryCounts> {
+        let counters = self.counters.read().unwrap_or_else(PoisonError::into_inner);
+        let counts = |it: &SliCounter| RecoveryCounts {
+            failed: it.failed.load(Relaxed),
+            delayed: it.delayed.load(Relaxed),
+        };
+        let ingest = counters.iter().filter(|it| it.indicator == SloIndicator::Ingest);
+        ingest.map(|it| (it.id.clone(), counts(it))).collect()
     }
 
     pub fn add(&self, id: &(String, Timestamp), counts: EventCounts) {
@@ -124,6 +203,8 @@ impl SliCounters {
                     threshold: objective.threshold.unwrap_or(Duration::MAX),
                     good: AtomicU64::new(0),
                     bad: AtomicU64::new(0),
+                    failed: AtomicU64::new(0),
+                    delayed: AtomicU64::new(0),
                 });
             }
         }

@@ -5,11 +5,13 @@ mod counters;
 mod definition;
 pub mod history;
 mod measurements;
+mod probes;
 mod status;
 
-pub use counters::{EventCounts, SliCounters, SliSample, TenantGauges};
+pub use counters::{Disruption, EventCounts, RecoveryCounts, SliCounters, SliSample, TenantGauges, RECOVERY_PERIOD};
 pub use definition::{BudgetingMethod, Objective, SloIndicator, SloKeyError};
 pub use measurements::{slo_of_history, EarlierMeasurement};
+pub use probes::{ProbeState, ProbeSubject, PROBE_DEVICE};
 pub use status::{BurnLevel, BurnRule, SloStatus};
 
 /// Stores the history of all SLOs. Unlike the catalog, a shard is replicated to standbys entry by entry.

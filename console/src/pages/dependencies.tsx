@@ -7,7 +7,7 @@ import { Action, Badge, ErrorMessage, Panel, RelativeTime } from '../ui/basics';
 import { emptyText, Table } from '../ui/table';
 
 const PATH = '/api/v1/cluster/dependencies';
-const TITLES = { kms: 'KMS', oidc: 'Identity provider', backup: 'Backup store', archive: 'Archive store', uploads: 'Store for uploads' };
+const TITLES = { kms: 'KMS', oidc: 'Identity provider', backup: 'Backup store', archive: 'Archive store', uploads: 'Store for uploads', listeners: 'Device listeners' };
 const TONES = { ok: 'good', warning: 'warn', unknown: 'warn', failed: 'bad' } as const;
 
 export function Dependencies() {

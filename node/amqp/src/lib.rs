@@ -10,6 +10,7 @@ mod connection;
 mod device;
 mod events;
 mod feedback;
+mod probe;
 mod rejections;
 mod request_nodes;
 mod sasl;
@@ -18,4 +19,5 @@ mod session;
 mod to_devices;
 mod wire;
 
+pub use probe::probe;
 pub use server::{AmqpConfig, AmqpServer};

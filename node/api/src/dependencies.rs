@@ -39,6 +39,8 @@ pub enum DependencyKind {
     Backup,
     Archive,
     Uploads,
+    /// The node's own listeners for devices, while an `ingest` SLO exists.
+    Listeners,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
@@ -70,6 +72,7 @@ impl DependencyKind {
             Self::Backup => "backup",
             Self::Archive => "archive",
             Self::Uploads => "uploads",
+            Self::Listeners => "listeners",
         }
     }
 
@@ -80,6 +83,7 @@ impl DependencyKind {
             Self::Backup => "the backup store",
             Self::Archive => "the archive store",
             Self::Uploads => "the store for uploads",
+            Self::Listeners => "the device listeners",
         }
     }
 
@@ -87,6 +91,7 @@ impl DependencyKind {
         match self {
             Self::Kms => "a node cannot restart without the KMS; check it, the token and [security.kms]".to_owned(),
             Self::Oidc => "sign-ins need it; check the provider, the client secret and [oidc]".to_owned(),
+            Self::Listeners => "devices cannot send there; check the node's limits, certificate and log".to_owned(),
             _ => format!("check the store, its credentials and [{}]", self.name()),
         }
     }

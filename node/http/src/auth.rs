@@ -36,7 +36,7 @@ use super::client_address::is_local;
 use super::connection_share::share_exceeded;
 use super::context::{ArrivalTime, HttpAppState};
 use super::problem::{HttpProblem, ProblemKind};
-use super::{device_auth, sas_auth, session, stale_catalog};
+use super::{device_auth, ingest_slo, sas_auth, session, stale_catalog};
 
 /// The authorization that a route requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -126,6 +126,9 @@ pub async fn authenticate(
     next: Next<impl MessageBody + 'static>,
 ) -> Result<ServiceResponse<BoxBody>, Error> {
     request.extensions_mut().insert(ArrivalTime(Instant::now()));
+    if let Some(response) = ingest_slo::answer_probe(&request).await {
+        return Ok(request.into_response(response));
+    }
     match identify(&request).await {
         Ok(principal) => {
             let app = request
@@ -135,6 +138,7 @@ pub async fn authenticate(
             // Cluster tokens are exempt, so that operators can always reach the cluster.
             let tenant = principal.caller.of();
             if !app.connections.charge(request.request(), tenant) {
+                ingest_slo::count_turned_away(&request, || tenant);
                 return Ok(request.into_response(share_exceeded()));
             }
             request.extensions_mut().insert(principal);
@@ -150,8 +154,32 @@ pub async fn authenticate(
             }
             Ok(response.map_into_boxed_body())
         }
-        Err(problem) => Ok(request.into_response(problem.error_response())),
+        Err(problem) => {
+            if crate::slos::is_server_failure(&problem) {
+                ingest_slo::count_turned_away(&request, || claimed_tenant(&request));
+            }
+            Ok(request.into_response(problem.error_response()))
+        }
     }
+}
+
+/// The tenant of a device or an API token that this node cannot authenticate at present.
+fn claimed_tenant(request: &ServiceRequest) -> Option<TenantId> {
+    let app = request.app_data::<web::Data<HttpAppState>>()?;
+    if let Some(claim) = device_auth::claim(request) {
+        return claim.tenant(app, request.request());
+    }
+    let presented = bearer(request.headers().get(AUTHORIZATION)?.as_bytes())?;
+    let (id, secret) = access::parse(std::str::from_utf8(presented).ok()?)?;
+    let access = app.backend.access().borrow().clone();
+    let token = verify_token(&access, id, secret, now()).ok()?;
+    let caller = Caller::Token {
+        id: id.to_owned(),
+        expires: token.expires,
+        of: token.tenant,
+    };
+    let permissions = Permissions::granted_for_tenant(token.tenant, &token.role, &token.scopes);
+    known(app, request, caller, permissions).ok().map(|it| it.tenant)
 }
 
 /// Runs before each handler and responds with 403 unless the caller meets the route's requirement.

@@ -41,6 +41,12 @@ pub struct DeviceClaim {
     certificate: Option<Certificate>,
 }
 
+impl DeviceClaim {
+    pub fn tenant(&self, app: &HttpAppState, request: &HttpRequest) -> Option<TenantId> {
+        resolve_tenant(app, request, self.host.as_deref()).ok()
+    }
+}
+
 /// Returns `None` if the request has no device signature or certificate.
 pub fn claim(request: &ServiceRequest) -> Option<DeviceClaim> {
     if !request.headers().contains_key(AUTHORIZATION) {

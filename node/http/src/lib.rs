@@ -59,6 +59,7 @@ mod health_tracker;
 mod iceberg;
 mod individual_enrollments;
 mod ingest;
+mod ingest_slo;
 mod jobs;
 mod large_body;
 mod link_socket;

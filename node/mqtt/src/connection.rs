@@ -110,6 +110,8 @@ pub struct MqttConnection<S> {
     pub(super) slow_since: Option<Instant>,
     pub(super) announce_at: Option<Instant>,
     pub(super) alarm: ConnectionTimer,
+    /// Set during the first messages of a device that may be returning from a disruption.
+    pub(super) backlog: Option<Box<super::backlog::DeviceBacklog>>,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
@@ -121,6 +123,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         };
         let keep_alive = u64::from(admitted.keep_alive_secs);
         Self {
+            backlog: super::backlog::DeviceBacklog::start(&*shared.devices, &admitted.key, &admitted.slot.meter().slis),
             downlinks: DownlinkQueue::new(&shared.limits, admitted.client_receive_maximum),
             methods: ConnectionMethodCalls::default(),
             messages: MessageDeliveryState::new(admitted.messages),
@@ -636,6 +639,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
     async fn finish(mut self: Box<Self>, end: DisconnectCause) {
         metrics::ended(end.label());
         self.count_abandoned();
+        self.count_backlog();
         if trace::rejections::is_rejection(&end) {
             self.report_rejection(RejectedOperation::Session, end.label(), "");
         }

@@ -18,8 +18,10 @@ use tokio::net::TcpStream;
 
 use super::listener::{serve_mqtt, ConnectionGuard, SOCKET_BUFFER_BYTES};
 use super::metrics;
+use super::reasons::ConnectRejection;
 use super::shared::GatewayContext;
 use super::stream::{ClientStream, ClientTransport, RecordSizedTls};
+use super::turn_away::RejectionSlot;
 use super::upgrade::{self, UpgradedStream};
 
 /// Assigns handed-over connections to arbiters.
@@ -44,23 +46,27 @@ impl Handoff {
         }
     }
 
-    /// Serves a connection on the next arbiter, unless the connection limit is reached.
-    fn spawn_connection<F: Future<Output = ()> + 'static>(
-        &self,
-        serve: impl FnOnce(ConnectionGuard) -> F + Send + 'static,
-    ) {
-        let Self { shared, arbiters, next } = self;
-        if shared.stopping().is_some() {
-            return metrics::rejected("stopping");
-        }
-        if !shared.connections.try_acquire(1) {
+    /// Admits a connection, or provides for its rejection. `None` if it must be closed unread.
+    fn admit(&self, peer: ClientAddress, needs_handshake: bool) -> Option<Result<ConnectionGuard, RejectionSlot>> {
+        let shared = &self.shared;
+        let rejection = if shared.stopping().is_some() {
+            metrics::rejected("stopping");
+            ConnectRejection::Draining
+        } else if !shared.connections.try_acquire(1) {
             report(|| ClientRejection::connection("too_many_connections"));
-            return metrics::rejected("too_many_connections");
-        }
-        let guard = ConnectionGuard::new(shared.clone());
-        let arbiter = &arbiters[next.fetch_add(1, Ordering::Relaxed) % arbiters.len()];
+            metrics::rejected("too_many_connections");
+            ConnectRejection::Busy
+        } else {
+            return Some(Ok(ConnectionGuard::new(shared.clone())));
+        };
+        RejectionSlot::acquire(shared, rejection, peer.socket(), needs_handshake).map(Err)
+    }
+
+    /// Runs the future on the next arbiter.
+    fn spawn<F: Future<Output = ()> + 'static>(&self, create: impl FnOnce() -> F + Send + 'static) {
+        let arbiter = &self.arbiters[self.next.fetch_add(1, Ordering::Relaxed) % self.arbiters.len()];
         let sent = arbiter.spawn_fn(move || {
-            actix_rt::spawn(serve(guard));
+            actix_rt::spawn(create());
         });
         if !sent {
             metrics::rejected("arbiter_stopped");
@@ -70,24 +76,41 @@ impl Handoff {
 
 impl WebSocketAcceptor for Handoff {
     fn take(&self, stream: TlsStream, peer: ClientAddress, head: Vec<u8>) {
-        self.spawn_connection(move |guard| serve(guard, stream, peer, head));
+        match self.admit(peer, true) {
+            Some(Ok(guard)) => self.spawn(move || serve(guard, stream, peer, head)),
+            Some(Err(slot)) => self.spawn(move || async move {
+                if let Some(transport) = adopt(stream) {
+                    slot.reject_websocket(transport, head, ("https", peer)).await;
+                }
+            }),
+            None => {}
+        }
     }
 }
 
 impl PipeAcceptor for Handoff {
     fn take(&self, pipe: Pipe) {
         let peer = pipe.peer;
-        self.spawn_connection(move |guard| {
-            serve_mqtt(guard, ClientStream::Bare(ClientTransport::Pipe(Box::new(pipe))), peer)
-        });
+        let stream = move || ClientStream::Bare(ClientTransport::Pipe(Box::new(pipe)));
+        match self.admit(peer, false) {
+            Some(Ok(guard)) => self.spawn(move || serve_mqtt(guard, stream(), peer)),
+            Some(Err(slot)) => self.spawn(move || slot.reject(stream(), peer)),
+            None => {}
+        }
     }
 }
 
-async fn serve(guard: ConnectionGuard, mut stream: TlsStream, peer: ClientAddress, head: Vec<u8>) {
-    if adopt_socket(&mut stream).is_err() {
+fn adopt(mut stream: TlsStream) -> Option<ClientTransport> {
+    adopt_socket(&mut stream).ok()?;
+    Some(ClientTransport::TlsTransport(Box::new(RecordSizedTls::new(
+        stream, None, false,
+    ))))
+}
+
+async fn serve(guard: ConnectionGuard, stream: TlsStream, peer: ClientAddress, head: Vec<u8>) {
+    let Some(client_transport) = adopt(stream) else {
         return metrics::rejected("closed_before_connect");
-    }
-    let client_transport = ClientTransport::TlsTransport(Box::new(RecordSizedTls::new(stream, None, false)));
+    };
     let shared = guard.shared().clone();
     if let Some(upgraded) = Box::pin(upgrade::accept(&shared, client_transport, head, ("https", peer))).await {
         serve_websocket(guard, upgraded).await;

@@ -42,7 +42,7 @@ use super::registrant::{self, DpsConnection};
 use super::shared::GatewayContext;
 use super::socket::Socket;
 use super::stream::ClientStream;
-use super::{closer, metrics, trace};
+use super::{closer, metrics, probe, trace, turn_away};
 
 /// A client with a committed session.
 pub struct AdmittedDevice {
@@ -89,13 +89,24 @@ pub async fn admit(
     socket: &mut Socket<ClientStream>,
     peer: ClientAddress,
 ) -> Option<AdmittedClient> {
-    let (protocol, request) = match read_connect(shared, socket, peer).await {
+    let (mut protocol, request) = match read_connect(shared, socket, peer).await {
         Ok(read) => read,
         Err(cause) => {
             reject(cause, &mut socket.output);
             return None;
         }
     };
+    if let Some(cluster) = probe::recognize(shared, &request, peer) {
+        match check_serving(shared).and_then(|()| shared.handshakes.try_guard().map(drop).ok_or(ConnectRejection::Busy))
+        {
+            // A failure closes the connection, which is how the probe learns of it.
+            Ok(()) => {
+                _ = tokio::time::timeout(shared.limits.connect_timeout, probe::serve(cluster, protocol, socket)).await
+            }
+            Err(rejection) => write_rejection(&mut protocol, rejection, &mut socket.output),
+        }
+        return None;
+    }
     let (tracer, is_v5) = (
         trace::connect::attempt(shared, (socket, peer), &protocol, &request),
         protocol.is_v5(),
@@ -144,6 +155,9 @@ async fn respond(
         }
         Err(ConnectDenial { entry, detail, server }) => {
             metrics::connect(protocol.name(), entry.label());
+            if entry.is_server_failure() {
+                turn_away::count_device(shared, &request, socket.stream(), peer);
+            }
             let reason = detail.map_or(entry.label(), AuthFailure::name);
             trace::rejections::device_connect(shared, (socket, peer), &request, reason);
             match (tracer, detail) {
@@ -211,18 +225,39 @@ fn register(
         .map(|registration| AdmittedClient::Registration(Box::new(registration)))
 }
 
-/// Sends a "busy" CONNACK in the client's protocol version when the connection limit is reached.
-pub async fn reject_busy(shared: &GatewayContext, socket: &mut Socket<ClientStream>, peer: ClientAddress) {
-    match read_connect(shared, socket, peer).await {
-        Ok((mut protocol, request)) => {
-            if let Some(tracer) = trace::connect::attempt(shared, (socket, peer), &protocol, &request) {
-                tracer.refused("CONNECT", "the node has reached limits.connections_max");
+/// Sends a CONNACK in the client's protocol version to a client for which the node has no room.
+pub async fn reject_unadmitted(
+    shared: &GatewayContext,
+    socket: &mut Socket<ClientStream>,
+    peer: ClientAddress,
+    rejection: ConnectRejection,
+) {
+    let (mut protocol, request) = match read_connect(shared, socket, peer).await {
+        Ok(read) => read,
+        Err(cause) => return reject(cause, &mut socket.output),
+    };
+    if probe::recognize(shared, &request, peer).is_none() {
+        if let Some(tracer) = trace::connect::attempt(shared, (socket, peer), &protocol, &request) {
+            match rejection {
+                ConnectRejection::Busy => tracer.refused("CONNECT", "the node has reached limits.connections_max"),
+                _ => tracer.refused("CONNECT", rejection.label()),
             }
-            metrics::connect(protocol.name(), ConnectRejection::Busy.label());
-            write_rejection(&mut protocol, ConnectRejection::Busy, &mut socket.output);
         }
-        Err(cause) => reject(cause, &mut socket.output),
+        metrics::connect(protocol.name(), rejection.label());
+        turn_away::count_device(shared, &request, socket.stream(), peer);
     }
+    write_rejection(&mut protocol, rejection, &mut socket.output);
+}
+
+fn check_serving(shared: &GatewayContext) -> Result<(), ConnectRejection> {
+    if shared.stopping().is_some() {
+        return Err(ConnectRejection::Draining);
+    }
+    // The tenant may have been created, enabled or disabled without this node's knowledge.
+    if !shared.devices.serves_devices() {
+        return Err(ConnectRejection::Unavailable);
+    }
+    Ok(())
 }
 
 fn reject(cause: ConnectReadError, out: &mut BytesMut) {
@@ -310,13 +345,7 @@ async fn open(
     if request.user_properties > shared.limits.user_properties_max {
         return Err(ConnectRejection::TooManyProperties.into());
     }
-    if shared.stopping().is_some() {
-        return Err(ConnectRejection::Draining.into());
-    }
-    // The tenant may have been created, enabled or disabled without this node's knowledge.
-    if !shared.devices.serves_devices() {
-        return Err(ConnectRejection::Unavailable.into());
-    }
+    check_serving(shared)?;
     let certificate = Certificate::from_chain(stream.certificates(), &shared.authenticator.authority);
     let tenants = shared.devices.tenants();
     let claim = ConnectClaim {
@@ -423,7 +452,7 @@ async fn open(
     let opened = opened.map_err(|rejection| {
         if takes_over {
             ConnectDenial {
-                entry: ConnectRejection::Busy,
+                entry: ConnectRejection::OverQuota,
                 ..rejection
             }
         } else {

@@ -13,10 +13,24 @@ use super::inflight::{FinishedCommand, InFlightOutcome};
 const ABANDONED_AFTER: Duration = Duration::from_secs(1);
 
 impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
-    pub(super) fn count_stored(&self, finished: &FinishedCommand, latency: Duration) {
-        if matches!(&finished.outcome, InFlightOutcome::Device(Ok(reply)) if matches!(reply.answer, CommandResponse::Telemetry { .. }))
-        {
-            self.slot.meter().slis.record(Ingest, Some(latency + finished.held), 1);
+    pub(super) fn count_stored(&mut self, finished: &FinishedCommand, latency: Duration) {
+        let InFlightOutcome::Device(Ok(reply)) = &finished.outcome else {
+            return;
+        };
+        let CommandResponse::Telemetry { repeated, .. } = reply.answer else {
+            return;
+        };
+        let (now, latency) = (self.now, latency + finished.held);
+        self.slot.meter().slis.record(Ingest, Some(latency), 1);
+        if self.backlog.as_mut().is_some_and(|it| it.push(now, latency, repeated)) {
+            self.count_backlog();
+        }
+    }
+
+    /// The messages of a gateway device's children follow no common schedule.
+    pub(super) fn count_backlog(&mut self) {
+        if let Some(backlog) = self.backlog.take().filter(|_| self.children.is_none()) {
+            backlog.count(&self.slot.meter().slis);
         }
     }
 

@@ -6,6 +6,7 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)] // sockets run in real time
 
 mod alias;
+mod backlog;
 mod buffered;
 mod cadence;
 mod child_requests;
@@ -32,6 +33,7 @@ mod oversized;
 mod pacer;
 mod peek;
 pub mod port;
+mod probe;
 mod proto;
 mod publish;
 mod quota_check;
@@ -47,6 +49,7 @@ mod socket;
 mod stream;
 mod subscribe;
 mod trace;
+mod turn_away;
 mod twin;
 mod upgrade;
 mod waiting;

@@ -32,11 +32,13 @@ use super::handshake::AdmittedClient;
 use super::limits::MqttLimits;
 use super::mailbox::ConnectionStop;
 use super::port::DevicePort;
+use super::reasons::ConnectRejection;
 use super::registry::Registry;
 use super::shared::GatewayContext;
 use super::socket::Socket;
 use super::stream::{ClientStream, ClientTransport, RecordSizedTls};
 use super::trace::SocketTraceState;
+use super::turn_away::{self, RejectionSlot};
 use super::{handshake, metrics, upgrade};
 
 /// Interval between updates of the load gauges.
@@ -53,6 +55,8 @@ const HANDSHAKE_POLL: Duration = Duration::from_millis(5);
 /// After pacing for this long, clients that have given up in the backlog are skipped. Otherwise they could take every
 /// turn.
 const ABANDONED_AFTER: Duration = Duration::from_secs(1);
+/// How long before a change of leaders the devices of the former leader may have lost their connections.
+const FAILOVER_TIME: Duration = Duration::from_secs(2);
 /// Accepts are spread over each second in windows of this length.
 const ACCEPT_WINDOW: Duration = Duration::from_millis(20);
 /// Idle time before TCP probes a client without MQTT keep-alive. The connection is dropped after 15 minutes in total,
@@ -387,8 +391,11 @@ impl MqttAcceptor {
                 () = stopped(&self.shared) => return,
             };
             match accepted {
-                Ok((stream, _)) if self.shared.pacer.storm_age() > ABANDONED_AFTER && is_abandoned(&stream).await => {
+                Ok((stream, peer))
+                    if self.shared.pacer.storm_age() > ABANDONED_AFTER && is_abandoned(&stream).await =>
+                {
                     metrics::rejected("closed_before_connect");
+                    turn_away::count(&self.shared, None, peer);
                 }
                 Ok((stream, peer)) => {
                     self.shared.pacer.connect_turn().await;
@@ -421,10 +428,17 @@ impl MqttAcceptor {
     }
 
     fn hand_over(&mut self, stream: TcpStream, peer: SocketAddr) {
-        if !self.shared.connections.try_acquire(1) {
-            return self.reject_over_limit(stream, peer);
-        }
-        let guard = ConnectionGuard::new(self.shared.clone());
+        let admission = if self.shared.connections.try_acquire(1) {
+            Ok(ConnectionGuard::new(self.shared.clone()))
+        } else {
+            metrics::rejected("too_many_connections");
+            report(|| ClientRejection::connection("too_many_connections").over(self.transport.listener(), peer));
+            let needs_handshake = self.transport.tls.is_some() || self.transport.websocket;
+            match RejectionSlot::acquire(&self.shared, ConnectRejection::Busy, peer, needs_handshake) {
+                Some(slot) => Err(slot),
+                None => return,
+            }
+        };
         let stream = match prepare(stream) {
             Ok(stream) => stream,
             // The peer has already disconnected.
@@ -433,7 +447,10 @@ impl MqttAcceptor {
         self.next = (self.next + 1) % self.arbiters.len();
         let transport = self.transport.clone();
         let sent = self.arbiters[self.next].spawn_fn(move || {
-            actix_rt::spawn(serve(guard, stream, peer, transport));
+            match admission {
+                Ok(guard) => actix_rt::spawn(serve(guard, stream, peer, transport)),
+                Err(slot) => actix_rt::spawn(reject_over_limit(slot, stream, peer, transport)),
+            };
         });
         if !sent {
             metrics::rejected("arbiter_stopped");
@@ -441,26 +458,24 @@ impl MqttAcceptor {
     }
 }
 
-impl MqttAcceptor {
-    /// Rejects a connection over the limit, with a CONNACK if that is cheap.
-    fn reject_over_limit(&self, mut stream: TcpStream, peer: SocketAddr) {
-        metrics::rejected("too_many_connections");
-        report(|| ClientRejection::connection("too_many_connections").over(self.transport.listener(), peer));
-        let shared = self.shared.clone();
-        let is_bare = self.transport.tls.is_none() && !self.transport.websocket;
-        actix_rt::spawn(async move {
-            // Without a free slot it is just closed. So are TLS and WebSocket connections, which would need more than a
-            // CONNECT to be read.
-            let (Some(_slot), true) = (shared.rejecting.try_guard(), is_bare) else {
-                return;
-            };
-            let Some(peer) = shared.proxies.accept("mqtt", &mut stream, peer).await else {
-                return;
-            };
-            let mut socket = Socket::new(ClientStream::Bare(ClientTransport::Tcp(stream)));
-            handshake::reject_busy(&shared, &mut socket, peer).await;
-            socket.close_gracefully(shared.limits.linger).await;
-        });
+/// Sends a CONNACK to a client beyond the connection limit.
+async fn reject_over_limit(
+    slot: RejectionSlot,
+    stream: std::net::TcpStream,
+    peer: SocketAddr,
+    transport: MqttTransport,
+) {
+    let Ok(stream) = TcpStream::from_std(stream) else {
+        return;
+    };
+    let Some((stream, peer)) = Box::pin(establish_transport(&slot.shared, stream, peer, &transport)).await else {
+        return;
+    };
+    if transport.websocket {
+        slot.reject_websocket(stream, Vec::new(), (transport.listener(), peer))
+            .await
+    } else {
+        slot.reject(ClientStream::Bare(stream), peer).await
     }
 }
 
@@ -660,6 +675,9 @@ async fn watch_failovers(shared: Arc<GatewayContext>) {
         let now = current();
         if !before.0.is_subset(&now.0) || before.1 < now.1 {
             shared.pacer.suspend_for_failover();
+            if let Some(cluster) = shared.devices.ingest_slos() {
+                cluster.meters().note_disruption(FAILOVER_TIME);
+            }
         }
         before = now;
     }

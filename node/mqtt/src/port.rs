@@ -97,6 +97,10 @@ pub trait DevicePort: Send + Sync + 'static {
     fn edge_has_room(&self, _device: &DeviceId, _queue: Option<EdgeQueue>) -> bool {
         true
     }
+    /// The cluster, while any of its tenants has an `ingest` SLO.
+    fn ingest_slos(&self) -> Option<&cluster::Cluster> {
+        None
+    }
     /// Fetches messages from the device's queue for a connection. Must be called on an arbiter.
     fn take_messages(&self, device: DeviceKey, take: TakeMessages, reply: FetchCallback);
 }
@@ -169,6 +173,9 @@ impl DevicePort for cluster::Cluster {
     }
     fn refuses_telemetry(&self) -> Option<&'static str> {
         cluster::Cluster::telemetry_rejection_reason(self)
+    }
+    fn ingest_slos(&self) -> Option<&cluster::Cluster> {
+        self.has_ingest_slo().then_some(self)
     }
     fn is_edge_short_of_room(&self) -> bool {
         !cluster::Cluster::edge_has_room(self, None, &EdgeQueue::ALL.map(Some))

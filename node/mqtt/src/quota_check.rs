@@ -25,7 +25,8 @@ impl QuotaGrant {
     ) -> Result<Self, ConnectRejection> {
         let (devices, tenant) = (&*shared.devices, key.tenant);
         let slot = devices.connection_slot(tenant).await;
-        let slot = slot.filter(|_| is_within_share(shared, tenant));
+        let is_node_full = slot.is_some() && !is_within_share(shared, tenant);
+        let slot = slot.filter(|_| !is_node_full);
         // With auto-registration, the connection may create a device.
         let has_device_quota = !shared.policy.get().auto_register || devices.has_device_quota(tenant).await;
         let slot = match slot {
@@ -64,7 +65,11 @@ impl QuotaGrant {
                     tracer.refused("session", format!("the tenant has reached its limit of {quota}"));
                 }
                 meter.refused(slot.map_or(QuotaKind::Connections, |_| QuotaKind::Devices));
-                Err(ConnectRejection::Busy)
+                Err(if is_node_full {
+                    ConnectRejection::Busy
+                } else {
+                    ConnectRejection::OverQuota
+                })
             }
         }
     }

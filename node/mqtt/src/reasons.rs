@@ -276,6 +276,8 @@ pub enum ConnectRejection {
     Redirected,
     /// The connection limit or connection rate limit is reached; the client should retry.
     Busy,
+    /// The tenant's own quota is exhausted. Clients see it as `Busy`.
+    OverQuota,
     PacketTooLarge,
     Malformed,
     BadAuthMethod,
@@ -290,6 +292,14 @@ pub enum ConnectRejection {
 }
 
 impl ConnectRejection {
+    /// Whether the cluster is at fault, as opposed to the client or its tenant.
+    pub fn is_server_failure(self) -> bool {
+        matches!(
+            self,
+            Self::Unavailable | Self::Draining | Self::Busy | Self::Quarantined
+        )
+    }
+
     /// Returns `None` if MQTT 3.1.1 has no matching code; the connection is then just closed.
     pub fn code3(self) -> Option<Connack3> {
         Some(match self {
@@ -300,6 +310,7 @@ impl ConnectRejection {
             | ConnectRejection::Redirected
             | ConnectRejection::Draining
             | ConnectRejection::Busy
+            | ConnectRejection::OverQuota
             | ConnectRejection::Quarantined => Connack3::ServiceUnavailable,
             _ => return None,
         })
@@ -312,7 +323,7 @@ impl ConnectRejection {
             ConnectRejection::NotAuthorised => Connack5::NotAuthorized,
             ConnectRejection::Unavailable | ConnectRejection::Quarantined => Connack5::ServerUnavailable,
             ConnectRejection::Draining | ConnectRejection::Redirected => Connack5::UseAnotherServer,
-            ConnectRejection::Busy => Connack5::QuotaExceeded,
+            ConnectRejection::Busy | ConnectRejection::OverQuota => Connack5::QuotaExceeded,
             ConnectRejection::PacketTooLarge => Connack5::PacketTooLarge,
             ConnectRejection::Malformed => Connack5::MalformedPacket,
             ConnectRejection::BadAuthMethod => Connack5::BadAuthenticationMethod,
@@ -331,7 +342,7 @@ impl ConnectRejection {
             ConnectRejection::Unavailable => "unavailable",
             ConnectRejection::Draining => "draining",
             ConnectRejection::Redirected => "redirected",
-            ConnectRejection::Busy => "busy",
+            ConnectRejection::Busy | ConnectRejection::OverQuota => "busy",
             ConnectRejection::PacketTooLarge => "packet_too_large",
             ConnectRejection::Malformed => "malformed",
             ConnectRejection::BadAuthMethod => "bad_auth_method",

@@ -254,7 +254,7 @@ fn skip_puback<S: AsyncRead + AsyncWrite + Unpin>(socket: &mut Socket<S>) -> boo
 }
 
 /// Waits for a complete packet. Returns `false` if it is malformed or too large, or the socket closes.
-async fn wait_for_packet<S: AsyncRead + AsyncWrite + Unpin>(socket: &mut Socket<S>) -> bool {
+pub(super) async fn wait_for_packet<S: AsyncRead + AsyncWrite + Unpin>(socket: &mut Socket<S>) -> bool {
     loop {
         match socket.front() {
             PacketFrame::Malformed => return false,

@@ -67,6 +67,7 @@ fn dependency_fault(kind: DependencyKind) -> (CheckSeverity, String) {
         DependencyKind::Backup => (CheckSeverity::Warning, "backups would fail"),
         DependencyKind::Kms => (CheckSeverity::Warning, "a node could not restart"),
         DependencyKind::Oidc => (CheckSeverity::Warning, "sign-ins would fail"),
+        DependencyKind::Listeners => (CheckSeverity::Warning, "devices could not connect"),
     };
     let title = kind.title();
     let detail = format!("the probe of {title} failed, so {outcome}; run `holdfast cluster dependencies` there");

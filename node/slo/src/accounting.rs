@@ -3,46 +3,48 @@
 use actors::id::GatewayId;
 use actors::time::Timestamp;
 use cluster::slo::history::{SloHead, MINUTE_MS};
-use cluster::slo::{EventCounts, Objective};
+use cluster::slo::{EventCounts, Objective, RecoveryCounts, SloIndicator, RECOVERY_PERIOD};
+
+use crate::cursors::{overdue_until, take_growth, HeadValue};
+use crate::overdue::OverdueCount;
 
 /// Downtime costs at least one bad event in this time, so that it counts without traffic.
 const DOWN_MS_PER_EVENT_MAX: f64 = 5_000.0;
-/// Cursors kept for processes that did not respond.
-const ABSENT_CURSORS_MAX: usize = 32;
+const EVALUATION_INTERVAL_MS: u64 = 5_000;
 
 /// What happened since the previous evaluation.
+#[derive(Default)]
 pub struct SloObservation {
     pub at: Timestamp,
     /// The running counts of each process that responded.
     pub counters: Vec<(GatewayId, EventCounts)>,
+    pub recovery: Vec<(GatewayId, RecoveryCounts)>,
     pub sampled: EventCounts,
+    pub overdue: Option<OverdueCount>,
+    /// The downtime of the shards, or of the whole cluster.
     pub down_ms: u64,
-    /// The event rate at which downtime is charged.
+    /// How long a listener failed on all nodes.
+    pub listener_down_ms: u64,
+    /// The usual rates, at which downtime is charged.
     pub events_per_ms: f64,
+    pub good_events_per_ms: f64,
 }
 
-pub fn advance(head: &mut SloHead, objective: &Objective, observed: SloObservation) {
-    let mut events = observed.sampled;
-    let mut cursors = observed.counters;
-    for (process, counts) in &cursors {
-        let known = head.cursors.iter().position(|cursor| cursor.0 == *process);
-        events.add(counts.combine(
-            known.map(|at| head.cursors.remove(at).1).unwrap_or_default(),
-            u64::saturating_sub,
-        ));
+pub fn advance(head: &mut SloHead, objective: &Objective, mut observed: SloObservation) {
+    let (mut events, mut recovery) = take_growth(head, &observed.counters, &observed.recovery);
+    events.add(observed.sampled);
+    let continues = |it: &OverdueCount| (it.since, it.after) == (head.since, overdue_until(head));
+    if let Some(overdue) = observed.overdue.filter(continues) {
+        events.bad += overdue.messages;
+        HeadValue::OverdueUntil.write(head, overdue.until.0);
     }
-    cursors.extend(head.cursors.iter().take(ABSENT_CURSORS_MAX));
-    head.cursors = cursors;
     // The failures that were seen during the downtime are part of the estimate.
-    let charge = |down_ms: u64| {
-        (down_ms as f64 * observed.events_per_ms)
-            .max(down_ms as f64 / DOWN_MS_PER_EVENT_MAX)
-            .ceil() as u64
-    };
-    // The difference carries fractions of an event over to the next evaluation.
-    events.bad = events
-        .bad
-        .max(charge(head.totals.down_ms + observed.down_ms) - charge(head.totals.down_ms));
+    let unseen = charge_downtime(head, objective, &mut observed, events.good).saturating_sub(events.bad);
+    events.bad += unseen;
+    if objective.indicator == SloIndicator::Ingest && objective.threshold.is_some() {
+        recovery.failed += unseen;
+        count_delayed(head, observed.at, &mut events, recovery);
+    }
 
     let ended = (observed.at.0 / MINUTE_MS).saturating_sub(head.totals.time_ms / MINUTE_MS);
     head.totals.time_ms = observed.at.0;
@@ -60,5 +62,111 @@ pub fn advance(head: &mut SloHead, objective: &Objective, observed: SloObservati
             ));
         }
         head.minute_start = head.totals;
+    }
+}
+
+/// Estimates the events that were due during the downtime, and sets `observed.down_ms` to the time that counts.
+fn charge_downtime(head: &SloHead, objective: &Objective, observed: &mut SloObservation, good: u64) -> u64 {
+    let elapsed_ms = observed.at.0.saturating_sub(head.totals.time_ms).max(observed.down_ms);
+    let mut rate = observed.events_per_ms;
+    // A tenant whose messages keep arriving does not use the listener, or has its refused connections counted.
+    let has_slowed = 2.0 * good as f64 <= observed.good_events_per_ms * elapsed_ms as f64;
+    if observed.listener_down_ms > observed.down_ms && has_slowed {
+        (observed.down_ms, rate) = (observed.listener_down_ms, observed.good_events_per_ms);
+    }
+    // If the evaluation had to wait for the end of an outage, the last messages of the outage were still in time.
+    let threshold = objective
+        .threshold
+        .filter(|_| objective.indicator == SloIndicator::Ingest);
+    let timely_ms = threshold.map_or(0, |it| it.as_millis() as u64);
+    let timely_ms = timely_ms.min(elapsed_ms.saturating_sub(EVALUATION_INTERVAL_MS));
+    let due = rate * observed.down_ms.saturating_sub(timely_ms) as f64;
+    let missing = due.min(rate * elapsed_ms as f64 - good as f64);
+    let rate = (missing / observed.down_ms.max(1) as f64).max(1.0 / DOWN_MS_PER_EVENT_MAX);
+    // The difference carries fractions of an event over to the next evaluation.
+    let charge = |down_ms: u64| (down_ms as f64 * rate - 1e-6).ceil() as u64;
+    charge(head.totals.down_ms + observed.down_ms) - charge(head.totals.down_ms)
+}
+
+/// Turns the good events that had waited on their devices into bad ones. Failures and downtime have already counted
+/// some of these messages.
+fn count_delayed(head: &mut SloHead, at: Timestamp, events: &mut EventCounts, recovery: RecoveryCounts) {
+    let is_recovering = at.0 < HeadValue::RecoveryEnd.read(head);
+    let pending = |value: HeadValue| if is_recovering { value.read(head) } else { 0 };
+    let anticipated = pending(HeadValue::Anticipated) + recovery.failed;
+    let revoked = pending(HeadValue::Revoked) + recovery.delayed;
+    events.bad += recovery.delayed.saturating_sub(anticipated);
+    HeadValue::Anticipated.write(head, anticipated.saturating_sub(recovery.delayed));
+    HeadValue::Revoked.write(head, revoked.saturating_sub(events.good));
+    events.good = events.good.saturating_sub(revoked);
+    if recovery != RecoveryCounts::default() {
+        HeadValue::RecoveryEnd.write(head, at.0 + RECOVERY_PERIOD.as_millis() as u64);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    const PROCESS: GatewayId = GatewayId { node: 1, boot: 7 };
+
+    /// Adds an evaluation 5 s after the last, and returns the totals. The usual rate is 100 events in that time.
+    fn evaluate(head: &mut SloHead, indicator: &str, change: impl FnOnce(&mut SloObservation)) -> (u64, u64) {
+        let fields = json!({ "indicator": indicator, "threshold": "1s", "target": 0.999 });
+        let mut observed = SloObservation {
+            at: Timestamp(head.totals.time_ms + 5_000),
+            events_per_ms: 0.02,
+            good_events_per_ms: 0.02,
+            ..SloObservation::default()
+        };
+        change(&mut observed);
+        advance(head, &Objective::parse(fields.as_object().unwrap()).unwrap(), observed);
+        (head.totals.events.good, head.totals.events.bad)
+    }
+
+    #[test]
+    fn a_message_counts_once_through_downtime_a_refusal_and_a_backlog() {
+        let mut head = SloHead::new(Timestamp(1));
+        let mut step = |down_ms, good, failed, delayed| {
+            evaluate(&mut head, "ingest", |it| {
+                it.counters = vec![(PROCESS, EventCounts { good, bad: failed })];
+                it.recovery = vec![(PROCESS, RecoveryCounts { failed, delayed })];
+                it.down_ms = down_ms;
+            })
+        };
+        assert_eq!(step(5_000, 0, 30, 0), (0, 100));
+        assert_eq!(step(0, 200, 30, 0), (200, 100));
+        assert_eq!(step(0, 300, 30, 120), (200, 120));
+        assert_eq!(step(0, 400, 30, 120), (280, 120));
+    }
+
+    #[test]
+    fn a_failing_listener_is_downtime_only_if_messages_are_missing() {
+        for (good, bad, expected) in [(95, 3, (3, 0)), (20, 3, (80, 5_000)), (0, 200, (200, 5_000))] {
+            let mut head = SloHead::new(Timestamp(1));
+            let (_, bad) = evaluate(&mut head, "ingest", |it| {
+                (it.sampled, it.listener_down_ms) = (EventCounts { good, bad }, 5_000)
+            });
+            assert_eq!((bad, head.totals.down_ms), expected);
+        }
+    }
+
+    #[test]
+    fn a_count_of_overdue_messages_applies_once() {
+        let mut head = SloHead::new(Timestamp(1));
+        for (after, until, expected) in [(1, 10, 3), (1, 10, 3), (1, 20, 3), (10, 30, 6)] {
+            let overdue = OverdueCount {
+                since: Timestamp(1),
+                after: Timestamp(after),
+                until: Timestamp(until),
+                messages: 3,
+            };
+            assert_eq!(
+                evaluate(&mut head, "delivery", |it| it.overdue = Some(overdue)).1,
+                expected
+            );
+        }
     }
 }

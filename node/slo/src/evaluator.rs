@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use actors::id::{ShardId, TenantId};
+use actors::id::TenantId;
 use actors::ports::CallError;
 use actors::usage::HOUR_MS;
 use cluster::slo::history::{SloHead, SloHistory, SloKey, SloUpdate};
@@ -18,6 +18,7 @@ use tokio::time::{timeout, Instant};
 use crate::accounting::advance;
 use crate::alarms::{count_events, BurnAlarms};
 use crate::observation::ClusterSample;
+use crate::overdue::{shortest_threshold, OverdueReport};
 use crate::Objectives;
 
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -27,9 +28,12 @@ const DEADLINE: Duration = Duration::from_secs(10);
 
 type TenantUpdates = BTreeMap<TenantId, Vec<(String, SloUpdate)>>;
 
-pub async fn run(cluster: &Cluster, mut definitions: watch::Receiver<Arc<Objectives>>) {
+pub async fn run(
+    cluster: &Cluster,
+    mut definitions: watch::Receiver<Arc<Objectives>>,
+    overdue: watch::Receiver<OverdueReport>,
+) {
     let mut alarms = BurnAlarms::default();
-    let mut leaderless = BTreeSet::new();
     while definitions.wait_for(|all| !all.is_empty()).await.is_ok() {
         // Runs once more after the last SLO is deleted, to delete its history.
         let mut due = Instant::now();
@@ -39,12 +43,13 @@ pub async fn run(cluster: &Cluster, mut definitions: watch::Receiver<Arc<Objecti
             let objectives = definitions.borrow().clone();
             let started = Instant::now();
             has_objectives = !objectives.is_empty();
-            crate::observation::update_blocked_shards(cluster);
+            // Replicas open, and the feature level rises, while the SLOs stay the same.
+            cluster.keep_late_deliveries(shortest_threshold(cluster, &objectives));
             if !crate::is_evaluator(cluster) {
-                leaderless.clear();
                 alarms.update(cluster, BTreeMap::new()).await;
             } else if started >= due || !has_objectives {
-                match timeout(DEADLINE, evaluate(cluster, objectives, &mut leaderless))
+                let overdue = overdue.borrow().clone();
+                match timeout(DEADLINE, evaluate(cluster, objectives, overdue))
                     .await
                     .unwrap_or(Err(CallError::Unknown))
                 {
@@ -62,9 +67,9 @@ pub async fn run(cluster: &Cluster, mut definitions: watch::Receiver<Arc<Objecti
 async fn evaluate(
     cluster: &Cluster,
     objectives: Arc<Objectives>,
-    leaderless: &mut BTreeSet<ShardId>,
+    overdue: OverdueReport,
 ) -> Result<BTreeMap<SloKey, SloStatus>, CallError> {
-    let sample = ClusterSample::collect(cluster, leaderless).await;
+    let sample = ClusterSample::collect(cluster, objectives.clone(), overdue).await?;
     let planned = objectives.clone();
     let replica = cluster.local_shard(HISTORY_SHARD)?;
     let mut updates = replica
@@ -122,9 +127,10 @@ fn plan(history: &SloHistory<'_>, objectives: &Objectives, sample: &ClusterSampl
         let mut head = Box::new(heads.remove(slo).unwrap_or_else(|| SloHead::new(objective.since)));
         let previous = head.totals;
         let mut observed = sample.observe(slo, objective, &head);
-        if observed.down_ms > 0 {
+        if observed.down_ms + observed.listener_down_ms > 0 {
             let hour = history.window(slo, &head, HOUR_MS)?;
             observed.events_per_ms = hour.events.total() as f64 / hour.time_ms.max(1_000) as f64;
+            observed.good_events_per_ms = hour.events.good as f64 / hour.time_ms.max(1_000) as f64;
         }
         advance(&mut head, objective, observed);
         push(slo, SloUpdate::Advance { previous, head });

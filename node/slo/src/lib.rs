@@ -4,9 +4,12 @@
 
 mod accounting;
 mod alarms;
+mod cursors;
 mod evaluator;
 mod freshness;
 mod observation;
+mod overdue;
+mod shard_probe;
 #[cfg(test)]
 mod tests;
 mod view;
@@ -17,7 +20,7 @@ use std::sync::Arc;
 use actors::id::TenantId;
 use cluster::catalog::Definitions;
 use cluster::slo::history::SloKey;
-use cluster::slo::{Objective, HISTORY_SHARD};
+use cluster::slo::{Objective, SloIndicator, HISTORY_SHARD};
 use cluster::Cluster;
 use tokio::sync::watch;
 
@@ -48,9 +51,12 @@ async fn run(cluster: Cluster) {
             updates.send_replace(install(&cluster, &current));
         }
     };
+    let (report, overdue) = watch::channel(BTreeMap::new());
     tokio::join!(
         follow,
-        evaluator::run(&cluster, objectives.clone()),
+        evaluator::run(&cluster, objectives.clone(), overdue),
+        overdue::run(&cluster, objectives.clone(), report),
+        shard_probe::run(&cluster, objectives.clone()),
         freshness::run(&cluster, objectives)
     );
 }
@@ -75,5 +81,9 @@ fn install(cluster: &Cluster, definitions: &Definitions) -> Arc<Objectives> {
     // `increase()` needs a sample from before this node becomes the evaluator.
     all.keys()
         .for_each(|slo| alarms::count_events(cluster, slo, Default::default(), false));
+    cluster.keep_late_deliveries(overdue::shortest_threshold(cluster, &all));
+    let has_ingest = all.values().any(|it| it.indicator == SloIndicator::Ingest);
+    let probed = &cluster.meters().probes.has_ingest_slo;
+    probed.send_if_modified(|known| std::mem::replace(known, has_ingest) != has_ingest);
     Arc::new(all)
 }

@@ -52,10 +52,7 @@ impl StoredSlo {
         let at = Timestamp(previous.time_ms + minutes * MINUTE_MS);
         let mut observed = SloObservation {
             at,
-            counters: Vec::new(),
-            sampled: EventCounts::default(),
-            down_ms: 0,
-            events_per_ms: 0.0,
+            ..SloObservation::default()
         };
         change(&mut observed);
         advance(&mut self.head, &self.objective, observed);
@@ -145,7 +142,15 @@ fn a_node_that_is_absent_or_restarts_is_counted_once() {
         &[(1, 12), (2, 7)],
         &[(3, 1), (2, 7)],
     ] {
-        let counter = |&(boot, good)| (GatewayId { node: boot % 2, boot }, EventCounts::of(true, good));
+        let counter = |&(boot, good)| {
+            (
+                GatewayId {
+                    node: 1 + boot % 2,
+                    boot,
+                },
+                EventCounts::of(true, good),
+            )
+        };
         slo.advance(1, |it| it.counters = samples.iter().map(counter).collect());
     }
     assert_eq!(slo.run(0, 0, 0).counts.good, 12 + 7 + 1);

@@ -162,7 +162,12 @@ async fn serve(
     root_key::record_location(&config, &cluster);
     let images = listeners::images(&config, &cluster);
     let is_hook_pending = Arc::new(AtomicBool::new(events.serving.is_some()));
+    let mut probed = node_probes::ListenerAccess {
+        tls: None,
+        amqp: |stream| Box::pin(node_amqp::probe(stream)),
+    };
     let listeners = tls::start(control).and_then(|tls| {
+        probed.tls.clone_from(&tls);
         start_listeners(
             control,
             &cluster,
@@ -181,7 +186,7 @@ async fn serve(
     };
     register_reload_handlers(control, &gateway, &http);
     let server = http.clone();
-    node_probes::start(control, &cluster, Arc::new(move || server.oidc()));
+    node_probes::start(control, &cluster, Arc::new(move || server.oidc()), &probed);
     super::consumer_lag::export(&cluster, metrics.clone());
     history_sampler::start(&cluster, metrics, http.clone());
     let routes = routes::start(control, &cluster, images.clone());

@@ -20,6 +20,7 @@ use crate::feed::trimming::FeedSizes;
 use crate::feed::{FeedEnd, FeedWaiters};
 use crate::raft::machine::GroupShared;
 use crate::shard::capitals::CapitalsFilter;
+use crate::shard::late_deliveries::LateDeliveries;
 use crate::shard::replication::lineage::LogLineage;
 use crate::shard::size_limit::RequestedCutoff;
 use crate::shard::telemetry_sizes::TelemetrySizes;
@@ -44,6 +45,7 @@ pub struct ShardPublished {
     pub feed_waiters: Arc<FeedWaiters>,
     /// Skip index over the stored devices.
     pub index: Arc<SkipIndex>,
+    pub late_deliveries: Arc<LateDeliveries>,
     pub size_cutoff: RequestedCutoff,
     pub telemetry_sizes: Arc<TelemetrySizes>,
 }

@@ -433,6 +433,8 @@ impl AmqpClient {
 
     fn on_device_disconnected(&mut self, device: &str, reason: &str, rejection: Option<ConnectAckReason>) {
         let was_open = self.devices.get(device).is_some_and(|state| state.is_open);
+        // A gateway that closes without a CONNACK has not checked the credentials.
+        let rejection = rejection.or((!was_open).then_some(ConnectAckReason::ServerUnavailable));
         let retryable = rejection.and_then(retryable);
         if !was_open && retryable.is_none() {
             self.record_auth_failure();

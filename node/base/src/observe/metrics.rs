@@ -354,6 +354,10 @@ metrics_table! {
         "Burn rate over the last hour. At 1, the error budget lasts exactly one window.";
     SLO_EVALUATED Gauge "holdfast_slo_evaluated_timestamp_seconds" ["tenant", "slo"] "seconds"
         "Unix time of the SLO's last evaluation.";
+    SLO_UNATTRIBUTED_REFUSALS Counter "holdfast_slo_unattributed_refusals_total" [] "connections"
+        "Clients that this node turned away without learning their tenant. They count for no SLO.";
+    LISTENER_UP Gauge "holdfast_listener_up" ["listener"] "0 or 1"
+        "Whether the latest probe could connect and publish through the listener. NaN without an `ingest` SLO.";
     DECODE_ERRORS Counter "holdfast_decode_errors_total" ["tenant", "format"] "messages"
         "CBOR, SenML and Protobuf messages that could not be decoded on arrival. They are stored.";
     MODEL_MISMATCHES Counter "holdfast_model_mismatches_total" ["tenant", "model"] "messages"

@@ -1,0 +1,70 @@
+//! What listeners and probes report for SLOs (`docs/adr/0148`).
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use actors::device::{Command, TelemetryMessage, WriteOrigin};
+use actors::id::{DeviceKey, TenantId};
+use actors::ports::CallError;
+
+use super::Cluster;
+use crate::slo::SloIndicator;
+
+/// Includes the retries during a change of the leader.
+const PROBE_DEADLINE: Duration = Duration::from_secs(2);
+
+impl Cluster {
+    pub fn has_ingest_slo(&self) -> bool {
+        *self.meters().probes.has_ingest_slo.borrow()
+    }
+
+    /// Sends telemetry along the write path to one of [`crate::slo::ProbeState::targets`]. The shard's leader admits
+    /// it, and confirms with a quorum that the device does not exist.
+    pub async fn probe_shard(&self, target: &DeviceKey) -> Result<(), CallError> {
+        let command = Command::RecordTelemetry {
+            origin: WriteOrigin::Operator,
+            telemetry: TelemetryMessage::default(),
+        };
+        match self.call(target, command, PROBE_DEADLINE).await {
+            Ok(_) | Err(CallError::Refused(_)) => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Handles the message of the listener probe. Returns whether a device's message would have been stored.
+    pub async fn accept_probe(&self) -> bool {
+        let target = self.meters().probes.healthy_target(self.shard_map());
+        match target.filter(|_| self.telemetry_rejection_reason().is_none()) {
+            Some(target) => self.probe_shard(&target).await.is_ok(),
+            None => false,
+        }
+    }
+
+    /// Counts a client that this node has turned away through no fault of its own. Without `tenant`, it can be
+    /// attributed only if the cluster has a single tenant.
+    pub fn count_turned_away(&self, tenant: Option<TenantId>, peer: SocketAddr) {
+        if !self.has_ingest_slo() || tenant.is_none() && self.meters().probes.is_source(peer) {
+            return;
+        }
+        let only_tenant = || {
+            let tenants = self.tenants().borrow().clone();
+            let mut ids = tenants.all().map(|it| it.id);
+            ids.next().filter(|_| ids.next().is_none())
+        };
+        let Some(tenant) = tenant.or_else(only_tenant) else {
+            return metrics::counter!("holdfast_slo_unattributed_refusals_total").increment(1);
+        };
+        // A standby's counts would be added at once when it becomes active.
+        if let (Some(meter), true) = (self.meters().existing(tenant), self.freshness().writes.is_open(tenant)) {
+            meter.slis.record(SloIndicator::Ingest, None, 1);
+            meter.slis.note_disruption(Duration::ZERO);
+        }
+    }
+
+    /// Makes this node's replicas remember the messages to devices that end later than `threshold`.
+    pub fn keep_late_deliveries(&self, threshold: Option<Duration>) {
+        for group in self.running.router.groups() {
+            group.shared.published().late_deliveries.set_threshold(threshold);
+        }
+    }
+}

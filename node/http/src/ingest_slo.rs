@@ -1,0 +1,42 @@
+//! Counts the telemetry requests that are turned away before their handler, and serves the node's own listener probe
+//! (`docs/adr/0148`).
+
+use actix_web::dev::ServiceRequest;
+use actix_web::{web, HttpResponse};
+use actors::id::TenantId;
+use cluster::slo::PROBE_DEVICE;
+use cluster::Cluster;
+
+use crate::context::HttpAppState;
+
+/// `tenant` is called only if the request counts.
+pub fn count_turned_away(request: &ServiceRequest, tenant: impl FnOnce() -> Option<TenantId>) {
+    if let Some(((cluster, _), peer)) = telemetry_target(request).zip(request.peer_addr()) {
+        cluster.count_turned_away(tenant(), peer);
+    }
+}
+
+/// `None` unless the request is from the probe.
+pub async fn answer_probe(request: &ServiceRequest) -> Option<HttpResponse> {
+    let (cluster, _) = telemetry_target(request).filter(|(_, device)| *device == PROBE_DEVICE)?;
+    cluster.meters().probes.is_source(request.peer_addr()?).then_some(())?;
+    Some(
+        if cluster.freshness().serves_devices() && cluster.accept_probe().await {
+            HttpResponse::Created().finish()
+        } else {
+            HttpResponse::ServiceUnavailable().finish()
+        },
+    )
+}
+
+/// The device for which the request sends telemetry, if any tenant has an `ingest` SLO.
+fn telemetry_target(request: &ServiceRequest) -> Option<(&Cluster, &str)> {
+    let (device, rest) = request.path().strip_prefix("/api/v1/devices/")?.split_once('/')?;
+    let services = request
+        .app_data::<web::Data<HttpAppState>>()?
+        .config
+        .data_services
+        .as_ref()?;
+    let is_telemetry = request.method() == "POST" && matches!(rest, "telemetry" | "telemetry/batch");
+    (is_telemetry && services.cluster.has_ingest_slo()).then_some((&services.cluster, device))
+}

@@ -1,0 +1,102 @@
+//! Turns away the clients for which the node has no room, and counts them for the ingest SLOs of their tenants.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use actors::id::TenantId;
+use node_auth::identity::ConnectClaim;
+use node_base::client_address::ClientAddress;
+
+use super::connect::MqttConnectRequest;
+use super::reasons::ConnectRejection;
+use super::shared::GatewayContext;
+use super::socket::Socket;
+use super::stream::{ClientStream, ClientTransport};
+use super::{handshake, readers, registrant, upgrade};
+
+/// One of the few connections beyond the limit that are read, so that they get a CONNACK.
+pub(super) struct RejectionSlot {
+    pub(super) shared: Arc<GatewayContext>,
+    rejection: ConnectRejection,
+}
+
+impl RejectionSlot {
+    /// `None` if the connection must be closed unread. A TLS or WebSocket handshake is worth its cost only if an SLO
+    /// needs the tenant.
+    pub(super) fn acquire(
+        shared: &Arc<GatewayContext>,
+        rejection: ConnectRejection,
+        peer: SocketAddr,
+        needs_handshake: bool,
+    ) -> Option<Self> {
+        if (needs_handshake && shared.devices.ingest_slos().is_none()) || !shared.rejecting.try_acquire(1) {
+            count(shared, None, peer);
+            return None;
+        }
+        Some(Self {
+            shared: shared.clone(),
+            rejection,
+        })
+    }
+
+    pub(super) async fn reject(self, stream: ClientStream, peer: ClientAddress) {
+        let mut socket = Socket::new(stream);
+        handshake::reject_unadmitted(&self.shared, &mut socket, peer, self.rejection).await;
+        socket.close_gracefully(self.shared.limits.linger).await;
+    }
+
+    /// `head` holds the bytes of the upgrade request that were already read.
+    pub(super) async fn reject_websocket(self, transport: ClientTransport, head: Vec<u8>, from: (&str, ClientAddress)) {
+        let Some(upgraded) = Box::pin(upgrade::accept(&self.shared, transport, head, from)).await else {
+            return;
+        };
+        let stream = ClientStream::WebSocket(Box::new(upgraded.stream));
+        if !upgraded.is_amqp {
+            return self.reject(stream, upgraded.client).await;
+        }
+        let (tenants, dialled) = (self.shared.devices.tenants().borrow().clone(), stream.dialled());
+        let hub = &self.shared.authenticator.hub;
+        let host = dialled.server_name.or(dialled.web_host);
+        let tenant = host.and_then(|host| hub.tenant_for_configured_host(host, &tenants));
+        count(&self.shared, tenant, upgraded.client.socket());
+    }
+}
+
+impl Drop for RejectionSlot {
+    fn drop(&mut self) {
+        self.shared.rejecting.release(1);
+    }
+}
+
+pub(super) fn count(shared: &GatewayContext, tenant: Option<TenantId>, peer: SocketAddr) {
+    if let Some(cluster) = shared.devices.ingest_slos() {
+        cluster.count_turned_away(tenant, peer);
+    }
+}
+
+/// Counts a device for the tenant that it claims. Its credentials can be verified only once it is admitted, but a
+/// CONNECT that no tenant would accept does not count.
+pub(super) fn count_device(
+    shared: &GatewayContext,
+    request: &MqttConnectRequest,
+    stream: &ClientStream,
+    peer: ClientAddress,
+) {
+    let is_device = || !registrant::is_dps_request(request) && readers::authenticator(shared, request).is_none();
+    if shared.devices.ingest_slos().is_none() || !is_device() {
+        return;
+    }
+    let claim = ConnectClaim {
+        peer,
+        client_id: &request.client_id,
+        username: request.username.as_deref(),
+        password: request.password.as_deref(),
+        certificate: None,
+        dialled: stream.dialled(),
+        is_encrypted: stream.is_private(),
+    };
+    let tenants = shared.devices.tenants().borrow().clone();
+    if let Ok(identity) = shared.authenticator.identify(&claim, &tenants) {
+        count(shared, Some(identity.tenant), peer.socket());
+    }
+}

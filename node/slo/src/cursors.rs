@@ -1,0 +1,82 @@
+//! What the totals of an SLO already include. It is stored in [`SloHead::cursors`], and so is committed with them.
+//!
+//! Besides the counts of each process, the list has entries under ids that no process has. Older versions keep them
+//! like those of absent processes.
+
+use actors::id::GatewayId;
+use actors::time::Timestamp;
+use cluster::slo::history::SloHead;
+use cluster::slo::{EventCounts, RecoveryCounts};
+
+/// Entries kept for processes that did not respond.
+const ABSENT_MAX: usize = 64;
+
+/// A number that is stored beside the counts. The discriminants are part of the storage format.
+#[derive(Clone, Copy)]
+pub enum HeadValue {
+    /// The time up to which overdue deliveries are counted.
+    OverdueUntil = 1,
+    /// Bad events that stand for messages which devices may still send.
+    Anticipated = 2,
+    /// Good events that turned out to be late, and that later good events must make up for.
+    Revoked = 3,
+    /// When the previous two are discarded.
+    RecoveryEnd = 4,
+}
+
+impl HeadValue {
+    fn id(self) -> GatewayId {
+        GatewayId {
+            node: 0,
+            boot: self as u64,
+        }
+    }
+
+    pub fn read(self, head: &SloHead) -> u64 {
+        let found = head.cursors.iter().find(|it| it.0 == self.id());
+        found.map_or(0, |it| it.1.good)
+    }
+
+    pub fn write(self, head: &mut SloHead, value: u64) {
+        head.cursors.retain(|it| it.0 != self.id());
+        if value > 0 {
+            head.cursors.push((self.id(), EventCounts::of(true, value)));
+        }
+    }
+}
+
+pub fn overdue_until(head: &SloHead) -> Timestamp {
+    Timestamp(HeadValue::OverdueUntil.read(head)).max(head.since)
+}
+
+/// Moves the cursors to the running counts of the processes, and returns how much these have grown.
+pub fn take_growth(
+    head: &mut SloHead,
+    events: &[(GatewayId, EventCounts)],
+    recovery: &[(GatewayId, RecoveryCounts)],
+) -> (EventCounts, RecoveryCounts) {
+    let mut current = Vec::new();
+    let mut grow = |sum: &mut EventCounts, id: GatewayId, counts: EventCounts| {
+        let known = head.cursors.iter().position(|cursor| cursor.0 == id);
+        let known = known.map(|at| head.cursors.remove(at).1).unwrap_or_default();
+        sum.add(counts.combine(known, u64::saturating_sub));
+        current.push((id, counts));
+    };
+    let (mut new_events, mut new_recovery) = (EventCounts::default(), EventCounts::default());
+    for (process, counts) in events {
+        grow(&mut new_events, *process, *counts);
+    }
+    for (process, counts) in recovery.iter().filter(|it| it.1 != RecoveryCounts::default()) {
+        let (boot, good, bad) = (!process.boot, counts.delayed, counts.failed);
+        grow(
+            &mut new_recovery,
+            GatewayId { boot, ..*process },
+            EventCounts { good, bad },
+        );
+    }
+    let (values, absent): (Vec<_>, Vec<_>) = head.cursors.drain(..).partition(|it| it.0.node == 0);
+    current.extend(absent.into_iter().take(ABSENT_MAX).chain(values));
+    head.cursors = current;
+    let (delayed, failed) = (new_recovery.good, new_recovery.bad);
+    (new_events, RecoveryCounts { failed, delayed })
+}
