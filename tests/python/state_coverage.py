@@ -44,6 +44,8 @@ CLAIMS = {
     "edge settings": ["EdgeSettings"],
     "device CA": ["DeviceCa"],
     "models": ["Model"],
+    "model settings": ["ModelSettings"],
+    "standing assignments": ["ModelAssignment"],
     "decoders": ["Decoder"],
     "SLOs": ["Slo"],
     "dashboards": ["Dashboard"],

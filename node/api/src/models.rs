@@ -13,6 +13,8 @@ pub struct ModelView {
     pub telemetry: usize,
     pub properties: usize,
     pub commands: usize,
+    #[serde(default)]
+    pub enforcement: ModelEnforcement,
     pub updated_at: String,
     pub by: String,
     /// Only with `format=summary`.
@@ -21,6 +23,38 @@ pub struct ModelView {
     /// Only after an upload.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+}
+
+/// What happens to a write that contradicts the model: `enforce` rejects it, and `report` accepts it with a warning.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum ModelEnforcement {
+    #[default]
+    Enforce,
+    Report,
+}
+
+impl ModelEnforcement {
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Enforce => "enforce",
+            Self::Report => "report",
+        }
+    }
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ModelSettingsBody {
+    pub enforcement: ModelEnforcement,
+}
+
+#[derive(Clone, Debug, Default, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub struct ModelPutParams {
+    /// `enforce` or `report`. By default, a stored model keeps its setting, a draft reports, and others are enforced.
+    #[param(value_type = Option<String>)]
+    pub enforcement: Option<ModelEnforcement>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
@@ -127,9 +161,12 @@ pub struct ModelAssignmentBody {
     /// A condition on devices; `true` selects all.
     #[serde(rename = "where")]
     pub condition: String,
-    /// Removes this model from the devices instead.
+    /// Removes this model from the devices instead, and its standing assignment with this condition.
     #[serde(default)]
     pub remove: bool,
+    /// Stores the condition, so that it also applies to devices that satisfy it later.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub standing: bool,
     /// `next` of the previous response.
     pub cursor: Option<String>,
 }
@@ -138,8 +175,27 @@ pub struct ModelAssignmentBody {
 pub struct ModelAssignment {
     pub changed: u64,
     pub unchanged: u64,
-    /// Devices that keep the model that they have announced.
+    /// Devices that keep a model with precedence: an announced one, or with `standing` or `remove`, another assignment's.
     pub announced: u64,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
     /// Repeat the request with this `cursor` until it is null.
     pub next: Option<String>,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct StandingAssignmentView {
+    /// Derived from the condition.
+    pub id: String,
+    pub model: String,
+    #[serde(rename = "where")]
+    pub condition: String,
+    pub updated_at: String,
+    pub by: String,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+pub struct StandingAssignmentList {
+    /// In order of precedence: the newest first.
+    pub items: Vec<StandingAssignmentView>,
 }

@@ -76,6 +76,17 @@ impl DefinitionWriter<'_> {
         self.change(change).await.map(drop)
     }
 
+    /// Waits until the shard leaders use this version of the definitions.
+    pub async fn await_leaders(&self, version: u64) {
+        let backend = self.client.backend;
+        // A node that does not respond in time leads no shard.
+        let timeout = AwaitRules::TIMEOUT.min(self.client.remaining());
+        let mut nodes = backend.leaders();
+        nodes.insert(backend.node());
+        let wait = |node| backend.ask(node, AwaitRules(version).into(), timeout);
+        join_all(nodes.into_iter().map(wait)).await;
+    }
+
     async fn check_key(&self, at: DefinitionKey) -> Result<Option<u64>, DefinitionError> {
         let Some(condition) = self.condition else {
             return Ok(None);
@@ -104,12 +115,7 @@ impl DefinitionWriter<'_> {
                 Err(rejection) => return Err(rejected(kind, rejection)),
             };
             if awaits_leaders {
-                // A node that does not respond in time leads no shard.
-                let timeout = AwaitRules::TIMEOUT.min(self.client.remaining());
-                let mut nodes = backend.leaders();
-                nodes.insert(backend.node());
-                let wait = |node| backend.ask(node, AwaitRules(record.revision).into(), timeout);
-                join_all(nodes.into_iter().map(wait)).await;
+                self.await_leaders(record.revision).await;
             }
             Ok(record)
         })

@@ -256,7 +256,7 @@ pub async fn run(command: DeviceCommand, format: Format) -> Result<(), CliError>
             force,
             overrides,
         } => {
-            let client = client(&one.target)?.forced(force);
+            let client = client(&one.target)?.forced(force).on_warning(crate::output::warning);
             if desired.is_none() && tags.is_none() {
                 show_twin(&one.id, &client.twin(&one.id).await?, output);
             } else {

@@ -86,6 +86,11 @@ pub fn warn(text: &str) {
     let _ = writeln!(std::io::stderr(), "{}", complete(text));
 }
 
+/// Like [`warn`], with the prefix `warning:`.
+pub fn warning(text: &str) {
+    warn(&format!("warning: {text}"));
+}
+
 /// Maximum table width when the output is not a terminal.
 const WIDTH: u16 = 240;
 /// Maximum characters per cell. JSON output is not truncated.

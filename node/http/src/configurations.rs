@@ -140,7 +140,7 @@ pub(super) async fn apply_configuration(
     if let Some(SettingsText { condition, desired }) = settings {
         if let Some(validator) = crate::models::validator(context)? {
             let write = DeviceWrite::Desired(serde_json::from_str(desired).unwrap_or_default());
-            validator.check_fleet(condition, &write).await?;
+            crate::models::findings::report(context, &validator.check_fleet(condition, &write).await?);
         }
     }
     let jobs = context.app.backend.jobs();

@@ -71,7 +71,7 @@ pub(super) async fn invoke(
     if let Some(validator) = crate::models::validator(context)? {
         let write = DeviceWrite::Method(name, serde_json::from_str(&payload).unwrap_or_default());
         let devices = std::slice::from_ref(&device.device);
-        validator.check_devices(devices, &write).await?;
+        crate::models::findings::report(context, &validator.check_devices(devices, &write).await?);
     }
     let by = AuditOrigin {
         detail: json!({ "method": name, "payload_bytes": payload.len() }).to_string(),

@@ -73,6 +73,7 @@ pub async fn request_middleware(
             }
             crate::slos::count_request(&response, &route, started.elapsed());
             record_metrics(method.as_str(), route, response.status().as_u16(), started);
+            crate::models::findings::add_warning_headers(&mut response);
             set_trace_headers(response.headers_mut(), &id, &trace);
             Ok(response.map_body(|_, body| TrackedResponseBody::new(body, served)))
         }

@@ -212,6 +212,9 @@ resources! { ApiPaths describes API, api, "/api",
         put Token(TwinsWrite) => models::put,
         delete Token(TwinsWrite) => models::delete
     }
+    "/v1/models/{id}/settings" { put Token(TwinsWrite) => models::settings::put }
+    "/v1/model-assignments" { get Token(DevicesRead) => models::assignment::list }
+    "/v1/model-assignments/{id}" { delete Token(TwinsWrite) => models::assignment::delete }
     "/v1/models/{id}/assign" { post Token(TwinsWrite) => models::assignment::post }
     "/v1/models/{id}/report" { get Token(DevicesRead) => models::report::get }
     "/v1/models/{id}/draft" { get Token(DevicesRead) => models::report::draft }

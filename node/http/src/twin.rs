@@ -154,12 +154,12 @@ fn origin(context: &HttpRequestContext) -> Result<WriteOrigin, HttpProblem> {
 async fn update(
     context: &HttpRequestContext,
     device: &DeviceKey,
-    writes: Vec<SectionWrite>,
+    mut writes: Vec<SectionWrite>,
     condition: Option<TwinMatch>,
     tag: impl Fn(&TwinWritten) -> u64,
 ) -> Result<HttpResponse, HttpProblem> {
     if let Some(validator) = crate::models::validator(context)? {
-        validator.check_twin(device, &writes).await?;
+        crate::models::findings::report(context, &validator.check_twin(device, &mut writes).await?);
     }
     let command = Command::UpdateTwin {
         origin: origin(context)?,

@@ -156,6 +156,7 @@ async fn serve(
         cluster::services::start(&cluster);
         node_usage::start(&cluster);
         node_slo::start(&cluster);
+        node_analytics::models::standing::start(&cluster);
     }
     let authority = tls::authority(control, &cluster);
     let backups = backup::start(&config, &cluster);

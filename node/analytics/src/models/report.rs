@@ -139,7 +139,8 @@ pub async fn draft(client: TenantClient<'_>, id: &str, sample: TelemetrySample) 
         let devices = coverage.devices;
         return Err(ModelDraftError::NoFields { devices, skipped });
     }
-    let (model, mut warnings) = inference.finish(id);
+    let (mut model, mut warnings) = inference.finish(id);
+    model["comment"] = super::enforcement::draft_comment().into();
     warnings.extend(
         (skipped > 0).then(|| format!("skipped {skipped} messages that are undecodable, wills or not objects")),
     );

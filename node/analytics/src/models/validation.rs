@@ -1,6 +1,6 @@
-//! Rejects desired properties, method calls and jobs that contradict the model of a device.
+//! Rejects or reports desired properties, method calls and jobs that contradict the model of a device.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use actors::device::jobs::JobAction;
@@ -10,10 +10,12 @@ use actors::id::{DeviceId, DeviceKey};
 use cluster::api::{CountQuery, DeviceQuery};
 use dtdl::{DeviceModel, FieldMismatch, ModelLibrary};
 use futures::StreamExt as _;
+use node_api::models::ModelEnforcement;
 use node_backend::{TenantCallError, TenantClient};
 use serde_json::Value;
 
-use super::model_of;
+use super::enforcement::enforcement;
+use super::{component_marker, model_of};
 
 const CONCURRENT_READS: usize = 64;
 /// For longer lists, a search is faster than reading each twin.
@@ -33,6 +35,15 @@ pub enum ModelCheckError {
     Call(#[from] TenantCallError),
 }
 
+/// What is wrong with a write that is accepted nevertheless.
+#[derive(Debug, Default)]
+pub struct ModelFindings {
+    /// For each model that only reports. The paths are as in [`ModelCheckError::Mismatch`].
+    pub reported: BTreeMap<String, Vec<FieldMismatch>>,
+    /// The components that lack `"__t": "c"` in a document for many devices, whose models may differ.
+    pub unmarked: BTreeSet<String>,
+}
+
 /// What an operator sends to devices.
 pub enum DeviceWrite<'a> {
     Desired(Value),
@@ -49,19 +60,22 @@ impl<'a> DeviceWrite<'a> {
         }
     }
 
-    fn check(&self, model: &DeviceModel) -> Result<(), ModelCheckError> {
+    fn mismatches(&self, model: &DeviceModel) -> Vec<FieldMismatch> {
         let (section, mut mismatches) = match self {
             Self::Desired(patch) => ("desired.", model.check_desired(patch)),
             Self::Method(name, payload) => ("", model.check_command(name, payload)),
         };
-        if mismatches.is_empty() {
-            return Ok(());
-        }
         for mismatch in &mut mismatches {
             mismatch.path.insert_str(0, section);
         }
-        let model = model.id.clone();
-        Err(ModelCheckError::Mismatch { model, mismatches })
+        mismatches
+    }
+
+    fn unmarked(&self, model: &DeviceModel) -> Vec<&str> {
+        match self {
+            Self::Desired(patch) => component_marker::unmarked(model, patch),
+            Self::Method(..) => Vec::new(),
+        }
     }
 }
 
@@ -72,9 +86,14 @@ pub struct ModelValidator<'a> {
 }
 
 impl ModelValidator<'_> {
-    pub async fn check_twin(&self, device: &DeviceKey, writes: &[SectionWrite]) -> Result<(), ModelCheckError> {
-        let Some(write) = writes.iter().find(|write| write.section == TwinSection::Desired) else {
-            return Ok(());
+    /// Also adds the marker to each component of the device's model in the desired properties.
+    pub async fn check_twin(
+        &self,
+        device: &DeviceKey,
+        writes: &mut [SectionWrite],
+    ) -> Result<ModelFindings, ModelCheckError> {
+        let Some(write) = writes.iter_mut().find(|write| write.section == TwinSection::Desired) else {
+            return Ok(ModelFindings::default());
         };
         let twin = self.client.twin(device).await?;
         // The device actor explains what is wrong with a malformed document.
@@ -82,43 +101,75 @@ impl ModelValidator<'_> {
             twin.model.and_then(|id| self.models.get(&id)),
             serde_json::from_str(&write.json),
         ) else {
-            return Ok(());
+            return Ok(ModelFindings::default());
         };
+        if let Some(json) = component_marker::with_markers(&write.json, &component_marker::unmarked(&model, &patch)) {
+            write.json = json;
+        }
         remove_unchanged(
             &mut patch,
             &serde_json::from_str(&twin.sections[TwinSection::Desired as usize].json).unwrap_or_default(),
         );
-        DeviceWrite::Desired(patch).check(&model)
+        let mut findings = self.check([model], &DeviceWrite::Desired(patch))?;
+        findings.unmarked.clear();
+        Ok(findings)
     }
 
-    pub async fn check_devices(&self, devices: &[DeviceId], write: &DeviceWrite<'_>) -> Result<(), ModelCheckError> {
+    pub async fn check_devices(
+        &self,
+        devices: &[DeviceId],
+        write: &DeviceWrite<'_>,
+    ) -> Result<ModelFindings, ModelCheckError> {
+        let mut models = BTreeMap::new();
         if devices.len() > READ_TWINS_MAX {
             let devices = BTreeSet::from_iter(devices);
             for model in self.models_in_use(None).await? {
-                match write.check(&model) {
-                    Err(mismatch) if self.has_any_device(&model, &devices).await? => return Err(mismatch),
-                    _ => {}
+                let is_fine = write.mismatches(&model).is_empty() && write.unmarked(&model).is_empty();
+                if !is_fine && self.has_any_device(&model, &devices).await? {
+                    models.insert(model.id.clone(), model);
                 }
             }
-            return Ok(());
+        } else {
+            let reads = futures::stream::iter(devices)
+                .map(async |id| model_of(self.client, &DeviceKey::new(self.client.tenant, id.clone())).await);
+            let mut reads = reads.buffer_unordered(CONCURRENT_READS);
+            while let Some(model) = reads.next().await {
+                models.extend(model?.map(|model| (model.id.clone(), model)));
+            }
         }
-        let reads = futures::stream::iter(devices)
-            .map(async |id| model_of(self.client, &DeviceKey::new(self.client.tenant, id.clone())).await);
-        let mut reads = reads.buffer_unordered(CONCURRENT_READS);
-        while let Some(model) = reads.next().await {
-            model?.map_or(Ok(()), |model| write.check(&model))?;
-        }
-        Ok(())
+        self.check(models.into_values(), write)
     }
 
     /// Validates a write for all devices that satisfy `condition`. Empty selects all.
-    pub async fn check_fleet(&self, condition: &str, write: &DeviceWrite<'_>) -> Result<(), ModelCheckError> {
+    pub async fn check_fleet(
+        &self,
+        condition: &str,
+        write: &DeviceWrite<'_>,
+    ) -> Result<ModelFindings, ModelCheckError> {
         let filter = (!condition.is_empty()).then(|| Expr::parse_from_peer(condition, ExprDialect::Device));
-        let filter = filter.transpose()?;
-        self.models_in_use(filter)
-            .await?
-            .iter()
-            .try_for_each(|model| write.check(model))
+        self.check(self.models_in_use(filter.transpose()?).await?, write)
+    }
+
+    fn check(
+        &self,
+        models: impl IntoIterator<Item = Arc<DeviceModel>>,
+        write: &DeviceWrite<'_>,
+    ) -> Result<ModelFindings, ModelCheckError> {
+        let (definitions, mut findings) = (self.client.backend.definitions(), ModelFindings::default());
+        for model in models {
+            findings
+                .unmarked
+                .extend(write.unmarked(&model).into_iter().map(str::to_owned));
+            let (mismatches, model) = (write.mismatches(&model), model.id.clone());
+            if mismatches.is_empty() {
+                continue;
+            }
+            if enforcement(&definitions, self.client.tenant, &model) == ModelEnforcement::Enforce {
+                return Err(ModelCheckError::Mismatch { model, mismatches });
+            }
+            findings.reported.insert(model, mismatches);
+        }
+        Ok(findings)
     }
 
     async fn models_in_use(&self, filter: Option<Expr>) -> Result<Vec<Arc<DeviceModel>>, ModelCheckError> {

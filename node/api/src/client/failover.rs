@@ -151,6 +151,8 @@ impl ApiClient {
                 .bearer_auth(token);
             let request = build(self.add_tenant_header(request)).map_err(AttemptError::NotBuilt)?;
             let response = request.send().await.map_err(AttemptError::Transport)?;
+            let warnings = response.headers().get_all(crate::WARNING_HEADER).iter();
+            warnings.flat_map(|it| it.to_str()).for_each(self.on_warning);
             if response.status().is_success() {
                 return Ok(response);
             }

@@ -86,6 +86,7 @@ pub struct ApiClient {
     tokens: Vec<String>,
     selected: SelectedEndpoint,
     is_forced: bool,
+    on_warning: fn(&str),
     /// The tenant to select in each request.
     tenant: Option<String>,
     deadline: Duration,
@@ -162,6 +163,7 @@ impl ApiClient {
             tenant: None,
             selected: SelectedEndpoint::default(),
             is_forced: false,
+            on_warning: |_| (),
             deadline: REQUEST_TIMEOUT,
         })
     }
@@ -191,6 +193,12 @@ impl ApiClient {
     #[must_use]
     pub fn forced(self, is_forced: bool) -> Self {
         Self { is_forced, ..self }
+    }
+
+    /// Passes each [`crate::WARNING_HEADER`] of a response to `on_warning`.
+    #[must_use]
+    pub fn on_warning(self, on_warning: fn(&str)) -> Self {
+        Self { on_warning, ..self }
     }
 
     fn add_tenant_header(&self, request: reqwest::RequestBuilder) -> reqwest::RequestBuilder {

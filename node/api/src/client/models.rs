@@ -9,12 +9,14 @@ use super::path::{escape, query};
 use super::{ApiClient, ApiResponse, ClientError};
 use crate::decoders::{DecoderBody, DecoderList, DecoderTestView, DecoderView};
 use crate::models::{
-    ModelAssignment, ModelAssignmentBody, ModelDraft, ModelList, ModelReport, ModelView, SampleParams,
+    ModelAssignment, ModelAssignmentBody, ModelDraft, ModelEnforcement, ModelList, ModelReport, ModelSettingsBody,
+    ModelView, SampleParams, StandingAssignmentList,
 };
 
 type Result<T> = std::result::Result<ApiResponse<T>, ClientError>;
 
 const MODELS: &str = "/api/v1/models";
+const ASSIGNMENTS: &str = "/api/v1/model-assignments";
 const DECODERS: &str = "/api/v1/decoders";
 /// Longer than the node's deadline for a scan.
 const SCAN_DEADLINE: Duration = Duration::from_secs(70);
@@ -29,8 +31,28 @@ impl ApiClient {
         self.get(&format!("{MODELS}/{}?format={format}", escape(id))).await
     }
 
-    pub async fn put_model(&self, id: &str, document: &Value) -> Result<ModelView> {
-        self.send_as(Method::PUT, &format!("{MODELS}/{}", escape(id)), Some(document))
+    pub async fn put_model(
+        &self,
+        id: &str,
+        document: &Value,
+        enforcement: Option<ModelEnforcement>,
+    ) -> Result<ModelView> {
+        let query = query(&[("enforcement", enforcement.map(|it| it.name().to_owned()))]);
+        self.send_as(Method::PUT, &format!("{MODELS}/{}{query}", escape(id)), Some(document))
+            .await
+    }
+
+    pub async fn put_model_settings(&self, id: &str, body: &ModelSettingsBody) -> Result<ModelView> {
+        self.send_as(Method::PUT, &format!("{MODELS}/{}/settings", escape(id)), Some(body))
+            .await
+    }
+
+    pub async fn list_model_assignments(&self) -> Result<StandingAssignmentList> {
+        self.get_as(ASSIGNMENTS).await
+    }
+
+    pub async fn delete_model_assignment(&self, id: &str) -> Result<()> {
+        self.send_as(Method::DELETE, &format!("{ASSIGNMENTS}/{}", escape(id)), None::<&()>)
             .await
     }
 

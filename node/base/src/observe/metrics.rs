@@ -362,6 +362,8 @@ metrics_table! {
         "CBOR, SenML and Protobuf messages that could not be decoded on arrival. They are stored.";
     MODEL_MISMATCHES Counter "holdfast_model_mismatches_total" ["tenant", "model"] "messages"
         "Messages that contradicted their device's model on arrival. They are stored.";
+    MODEL_REPORTED_WRITES Counter "holdfast_model_reported_writes_total" ["tenant", "model"] "requests"
+        "Twin updates, method calls, jobs and configurations that contradicted a model that only reports.";
     RULE_UNEVALUATED Counter "holdfast_rule_unevaluated_total" ["tenant", "rule", "reason"] "readings"
         "Readings that a rule could not evaluate on this node: late, unreadable_time, wrong_type, missing_value, \
          missing_table, missing_row, arithmetic, too_many_rules or too_many_readings.";

@@ -120,11 +120,13 @@ async fn define(client: &ApiClient, setup: PayloadSetup) -> Result<(), ClientErr
             .put_model(
                 MODEL,
                 &json!({ "@context": "dtmi:dtdl:context;3", "@id": MODEL, "@type": "Interface", "contents": contents }),
+                None,
             )
             .await?;
         let mut request = ModelAssignmentBody {
             condition: "true".to_owned(),
             remove: false,
+            standing: false,
             cursor: None,
         };
         while let Some(next) = client.assign_model(MODEL, &request).await?.body.next {

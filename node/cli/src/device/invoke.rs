@@ -45,7 +45,8 @@ impl InvokeArgs {
         };
         let client = client(&self.one.target)?
             .with_deadline(self.timeout + GRACE)
-            .forced(self.force);
+            .forced(self.force)
+            .on_warning(crate::output::warning);
         let response = client.invoke_method(&self.one.id, &self.name, &body).await?;
         output.print(&response.raw, || {
             let payload = display_payload(Some(&*response.body.payload), None);

@@ -1,7 +1,10 @@
 //! Prints the results of `holdfast model` as text.
 
 use dtdl::ModelChange;
-use node_api::models::{FieldMismatchCount, ModelAssignment, ModelFieldView, ModelReport, ModelView};
+use node_api::models::{
+    FieldMismatchCount, ModelAssignment, ModelEnforcement, ModelFieldView, ModelReport, ModelView,
+    StandingAssignmentView,
+};
 
 use crate::output;
 
@@ -22,10 +25,19 @@ pub fn list(models: Vec<ModelView>) {
             it.telemetry.to_string(),
             it.properties.to_string(),
             it.commands.to_string(),
+            it.enforcement.name().to_owned(),
         ]
     };
     output::table(
-        &["ID", "NAME", "DTDL", "TELEMETRY", "PROPERTIES", "COMMANDS"],
+        &[
+            "ID",
+            "NAME",
+            "DTDL",
+            "TELEMETRY",
+            "PROPERTIES",
+            "COMMANDS",
+            "ENFORCEMENT",
+        ],
         models.into_iter().map(row).collect(),
     );
 }
@@ -70,21 +82,38 @@ pub fn changes(changes: Vec<ModelChange>, breaking: usize) {
     output::line(&format!("changes: {count}, breaking: {breaking}"));
 }
 
-pub fn assignment(
-    ModelAssignment {
-        changed,
-        unchanged,
-        announced,
-        ..
-    }: &ModelAssignment,
-) {
-    output::line(&match (changed + unchanged, announced) {
+pub fn effect(enforcement: ModelEnforcement) -> &'static str {
+    match enforcement {
+        ModelEnforcement::Enforce => "writes that contradict the model are rejected",
+        ModelEnforcement::Report => "writes that contradict the model are accepted and reported",
+    }
+}
+
+pub fn assignment(result: &ModelAssignment, is_removal: bool, is_standing: bool) {
+    let (changed, unchanged, kept) = (result.changed, result.unchanged, result.announced);
+    let reason = match (is_removal, is_standing) {
+        (true, _) => "the model, because they announced it or a standing assignment selects them",
+        (false, true) => "a model that they announced, or that an explicit or newer assignment gave them",
+        (false, false) => "the model that they announced",
+    };
+    output::line(&match (changed + unchanged, kept) {
         (0, 0) => "no device satisfies the condition".to_owned(),
         (_, 0) => format!("devices: {changed} changed, {unchanged} unchanged"),
-        _ => {
-            format!("devices: {changed} changed, {unchanged} unchanged; {announced} keep the model that they announced")
-        }
+        _ => format!("devices: {changed} changed, {unchanged} unchanged; {kept} keep {reason}"),
     });
+    match (is_removal, is_standing) {
+        (true, _) => {}
+        (false, true) => output::line("devices that satisfy the condition later get the model too"),
+        (false, false) => output::line("to include devices that satisfy the condition later, add --standing"),
+    }
+}
+
+pub fn assignments(all: Vec<StandingAssignmentView>) {
+    let row = |it: StandingAssignmentView| vec![it.id, it.model, it.condition, it.updated_at];
+    output::table(
+        &["ID", "MODEL", "WHERE", "ASSIGNED"],
+        all.into_iter().map(row).collect(),
+    );
 }
 
 pub fn report(

@@ -7,10 +7,11 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
 use cluster::catalog::DefinitionKind;
 use dtdl::DeviceModel;
-use node_api::models::{ModelAssignment, ModelAssignmentBody};
+use node_api::models::{ModelAssignment, ModelAssignmentBody, ModelEnforcement, ModelSettingsBody};
 use serde_json::json;
 
 use crate::device::{client, ClusterTarget};
@@ -45,7 +46,22 @@ pub struct ModelFileArgs {
 pub enum ModelCommand {
     /// Validate and upload models
     #[command(after_help = "Example:\n  holdfast model put models/")]
-    Put(ModelFileArgs),
+    Put {
+        #[command(flatten)]
+        files: ModelFileArgs,
+        /// Reject or only report writes that contradict the models [default: drafts report, others are enforced]
+        #[arg(long, value_name = "MODE", value_parser = enforcement_parser())]
+        enforcement: Option<ModelEnforcement>,
+    },
+    /// Set whether a model rejects or only reports contradicting writes
+    #[command(after_help = "Example:\n  holdfast model set 'dtmi:acme:Pump;1' --enforcement enforce")]
+    Set {
+        #[command(flatten)]
+        one: ModelIdArgs,
+        /// Reject or only report writes that contradict the model
+        #[arg(long, value_name = "MODE", value_parser = enforcement_parser())]
+        enforcement: ModelEnforcement,
+    },
     /// List models
     #[command(after_help = "Example:\n  holdfast model list")]
     List(ClusterTarget),
@@ -97,6 +113,18 @@ pub enum ModelCommand {
         /// Remove the assignment instead
         #[arg(long)]
         remove: bool,
+        /// Also cover devices that satisfy the condition later
+        #[arg(long)]
+        standing: bool,
+    },
+    /// List or delete standing assignments
+    #[command(after_help = "Example:\n  holdfast model assignments")]
+    Assignments {
+        /// Delete the assignment with this id; its devices lose the model
+        #[arg(long, value_name = "ID", value_parser = value_parsers::trimmed)]
+        delete: Option<String>,
+        #[command(flatten)]
+        target: ClusterTarget,
     },
     /// Count missing, unknown and mistyped fields in stored telemetry
     #[command(after_help = "Example:\n  holdfast model report 'dtmi:acme:Pump;1' --from -1h")]
@@ -111,9 +139,33 @@ pub enum ModelCommand {
     Delete(ModelIdArgs),
 }
 
+fn enforcement_parser() -> impl TypedValueParser<Value = ModelEnforcement> {
+    PossibleValuesParser::new(["enforce", "report"]).map(|name| match name.as_str() {
+        "report" => ModelEnforcement::Report,
+        _ => ModelEnforcement::Enforce,
+    })
+}
+
 pub async fn run(command: ModelCommand, output: OutputMode) -> Result<(), CliError> {
     match command {
-        ModelCommand::Put(args) => put(&args, output).await?,
+        ModelCommand::Put { files, enforcement } => put(&files, enforcement, output).await?,
+        ModelCommand::Set { one, enforcement } => {
+            let body = ModelSettingsBody { enforcement };
+            let response = client(&one.target)?.put_model_settings(&one.id, &body).await?;
+            output.print_line(&response.raw, &format!("{}: {}", one.id, display::effect(enforcement)));
+        }
+        ModelCommand::Assignments { delete: None, target } => {
+            let response = client(&target)?.list_model_assignments().await?;
+            output.print(&response.raw, || display::assignments(response.body.items));
+        }
+        ModelCommand::Assignments {
+            delete: Some(id),
+            target,
+        } => {
+            client(&target)?.delete_model_assignment(&id).await?;
+            let line = format!("assignment {id} is deleted; its devices lose the model in the background");
+            output.print_line(&json!({ "deleted": id }), &line);
+        }
         ModelCommand::Check(args) => {
             let models = ModelFiles::read(&args.paths)?.check(&args.target, args.strict).await?;
             let ids: Vec<_> = models.iter().map(|model| &model.id).collect();
@@ -148,17 +200,24 @@ pub async fn run(command: ModelCommand, output: OutputMode) -> Result<(), CliErr
                 .for_each(|warning| output::warn(&format!("warning: {warning}")));
             warn_if_incomplete(&draft.coverage);
         }
-        ModelCommand::Assign { one, condition, remove } => {
+        ModelCommand::Assign {
+            one,
+            condition,
+            remove,
+            standing,
+        } => {
             let total = assign(
                 &one,
                 ModelAssignmentBody {
                     condition,
                     remove,
+                    standing,
                     cursor: None,
                 },
             )
             .await?;
-            output.print(&json!(total), || display::assignment(&total));
+            output.print(&json!(total), || display::assignment(&total, remove, standing));
+            total.warnings.iter().for_each(|warning| output::warning(warning));
         }
         ModelCommand::Report { one, sample } => {
             let response = client(&one.target)?.model_report(&one.id, sample.into()).await?;
@@ -174,7 +233,7 @@ pub async fn run(command: ModelCommand, output: OutputMode) -> Result<(), CliErr
 }
 
 /// Uploads nothing if a model is invalid or contradicts a stored version.
-async fn put(args: &ModelFileArgs, output: OutputMode) -> Result<(), CliError> {
+async fn put(args: &ModelFileArgs, enforcement: Option<ModelEnforcement>, output: OutputMode) -> Result<(), CliError> {
     let (files, client) = (ModelFiles::read(&args.paths)?, client(&args.target)?);
     let models = files.check(&args.target, args.strict).await?;
     let stored: BTreeSet<_> = client
@@ -195,21 +254,28 @@ async fn put(args: &ModelFileArgs, output: OutputMode) -> Result<(), CliError> {
         )
         .advise("nothing was uploaded; select fewer files, or delete unused models"));
     }
+    let mut reporting = Vec::new();
     for model in known.iter().chain(&new) {
-        let uploaded = client.put_model(&model.id, &files.documents[model.document]).await;
-        uploaded.map_err(|error| CliError {
+        let uploaded = client
+            .put_model(&model.id, &files.documents[model.document], enforcement)
+            .await;
+        let uploaded = uploaded.map_err(|error| CliError {
             message: format!("failed to upload {}", model.id),
             ..error.into()
         })?;
+        reporting.extend((uploaded.body.enforcement == ModelEnforcement::Report).then_some(&model.id));
     }
-    let result = json!({ "created": new.len(), "unchanged": known.len(), "models": models.iter().map(|model| &model.id).collect::<Vec<_>>() });
+    let result = json!({ "created": new.len(), "unchanged": known.len(), "reporting": reporting, "models": models.iter().map(|model| &model.id).collect::<Vec<_>>() });
     output.print(&result, || {
         output::line(&format!(
             "{} saved: {} new, {} unchanged",
             display::models(models.len()),
             new.len(),
             known.len()
-        ))
+        ));
+        for id in &reporting {
+            output::line(&format!("{id}: {}", display::effect(ModelEnforcement::Report)));
+        }
     });
     Ok(())
 }
@@ -236,6 +302,9 @@ async fn assign(one: &ModelIdArgs, mut request: ModelAssignmentBody) -> Result<M
         total.changed += page.changed;
         total.unchanged += page.unchanged;
         total.announced += page.announced;
+        if !page.warnings.is_empty() {
+            total.warnings = page.warnings;
+        }
         let Some(next) = page.next else { return Ok(total) };
         request.cursor = Some(next);
     }

@@ -124,9 +124,9 @@ pub(super) async fn change(
             json: Value::Object(given).to_string(),
         })
     });
-    let writes: Vec<_> = section_writes.collect();
+    let mut writes: Vec<_> = section_writes.collect();
     if let Some(validator) = crate::models::validator(context)? {
-        validator.check_twin(device, &writes).await?;
+        crate::models::findings::report(context, &validator.check_twin(device, &mut writes).await?);
     }
     let command = Command::UpdateTwin {
         origin: WriteOrigin::Operator,

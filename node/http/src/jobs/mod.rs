@@ -18,7 +18,7 @@ use cluster::catalog::jobs::{JobStage, JobTallies};
 use cluster::catalog::plan::{condition, JobTarget};
 use cluster::catalog::JobRecord;
 use futures::{StreamExt as _, TryStreamExt as _};
-use node_analytics::models::validation::DeviceWrite;
+use node_analytics::models::validation::{DeviceWrite, ModelFindings};
 use node_api::artifacts::LinkView;
 use node_api::job_spec::JobSpec;
 use node_api::jobs::{
@@ -69,7 +69,7 @@ pub async fn create(context: HttpRequestContext, payload: web::Payload) -> Resul
     let job = plan_job(input, context.tenant, clock::now(), &link)?;
     authorize_work(&context, &job.plan.work)?;
     if params.dry_run {
-        check_models(&context, &job).await?;
+        crate::models::findings::warn(&context, &check_models(&context, &job).await?);
         return Ok(HttpResponse::Ok().json(run_dry_run(&context, &job).await?));
     }
     created_response(&context, job).await
@@ -97,22 +97,22 @@ pub(super) fn authorize_work(context: &HttpRequestContext, work: &JobAction) -> 
     Err(HttpProblem::new(ProblemKind::Forbidden, detail))
 }
 
-async fn check_models(context: &HttpRequestContext, job: &CreateJob) -> Result<(), HttpProblem> {
+async fn check_models(context: &HttpRequestContext, job: &CreateJob) -> Result<ModelFindings, HttpProblem> {
     let target = &job.plan.target;
     let (Some(write), JobTarget::Where(_) | JobTarget::Devices(_)) = (DeviceWrite::of_job(&job.plan.work), target)
     else {
-        return Ok(());
+        return Ok(ModelFindings::default());
     };
     match (crate::models::validator(context)?, target) {
         (Some(validator), JobTarget::Where(condition)) => Ok(validator.check_fleet(condition, &write).await?),
         (Some(validator), _) => Ok(validator.check_devices(&job.devices, &write).await?),
-        (None, _) => Ok(()),
+        (None, _) => Ok(ModelFindings::default()),
     }
 }
 
 /// Creates the job and returns its initial state.
 pub(super) async fn create_job(context: &HttpRequestContext, job: CreateJob) -> Result<JobView, HttpProblem> {
-    check_models(context, &job).await?;
+    crate::models::findings::report(context, &check_models(context, &job).await?);
     // A configuration outlives its job, so a test run cannot own it.
     let by = match job.configuration {
         Some(_) => context.actor(),

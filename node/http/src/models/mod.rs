@@ -1,26 +1,33 @@
 //! Endpoints that store and read device models.
 
 pub mod assignment;
+pub mod findings;
 pub mod report;
+pub mod settings;
 
 use std::sync::Arc;
 
 use actix_web::http::StatusCode;
 use actix_web::{web, HttpResponse};
 use actors::expr::Expr;
+use actors::payload::StandingAssignment;
 use actors::rules::RuleSet;
 use cluster::catalog::{
     Definition, DefinitionDraft, DefinitionKind, Definitions, ModelDocument, StoredDefinition, UnreadableDefinition,
 };
 use dtdl::{ContentKind, DeviceModel, ModelField, ModelLibrary};
+use node_analytics::models::enforcement::enforcement;
 use node_analytics::models::validation::ModelValidator;
-use node_api::models::{ForceParam, ModelFieldView, ModelList, ModelParams, ModelView};
+use node_api::models::{
+    ForceParam, ModelEnforcement, ModelFieldView, ModelList, ModelParams, ModelPutParams, ModelView,
+};
+use node_backend::DefinitionWriter;
 use node_base::rfc3339;
 use serde_json::Value;
 
 use crate::body::{HttpRequestBody, JSON};
 use crate::context::{params, HttpRequestContext};
-use crate::definitions::{find, not_found, or_skip, remove, tagged, writer, ConditionHeaders};
+use crate::definitions::{all, find, not_found, or_skip, remove, tagged, writer, ConditionHeaders};
 use crate::problem::{HttpProblem, ProblemKind};
 use crate::respond::bad_param;
 
@@ -65,6 +72,19 @@ pub fn validator(context: &HttpRequestContext) -> Result<Option<ModelValidator<'
     }
 }
 
+/// For the definitions that accompany a model. The request's conditional headers refer to the model.
+fn unconditional_writer(context: &HttpRequestContext) -> DefinitionWriter<'_> {
+    DefinitionWriter {
+        client: context.client(),
+        by: context.actor(),
+        condition: None,
+    }
+}
+
+fn enforcement_of(context: &HttpRequestContext, id: &str) -> ModelEnforcement {
+    enforcement(&context.app.backend.definitions(), context.tenant, id)
+}
+
 fn has_model(id: &str) -> Result<Expr, HttpProblem> {
     node_analytics::models::has_model(id).map_err(crate::query::bad_filter)
 }
@@ -84,7 +104,7 @@ pub fn listed(items: impl IntoIterator<Item = impl ToString>) -> Vec<String> {
         .collect()
 }
 
-fn view(model: &DeviceModel, definition: &Definition) -> ModelView {
+fn view(model: &DeviceModel, definition: &Definition, enforcement: ModelEnforcement) -> ModelView {
     let count = |kind| {
         model
             .fields()
@@ -99,6 +119,7 @@ fn view(model: &DeviceModel, definition: &Definition) -> ModelView {
         telemetry: count(ContentKind::Telemetry),
         properties: count(ContentKind::Property),
         commands: count(ContentKind::Command),
+        enforcement,
         updated_at: rfc3339::text(definition.changed),
         by: definition.changed_by.clone(),
         fields: Vec::new(),
@@ -141,7 +162,9 @@ pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProbl
         let mut items = Vec::new();
         for stored in definitions.list(tenant) {
             let model = or_skip(installed(&rules, &definitions, &stored)).flatten();
-            items.extend(model.map(|model| view(&model, &stored.record)));
+            items.extend(
+                model.map(|model| view(&model, &stored.record, enforcement(&definitions, tenant, &stored.name))),
+            );
         }
         ModelList { items }
     });
@@ -161,7 +184,7 @@ pub async fn get(context: HttpRequestContext, id: web::Path<String>) -> Result<H
             let model = resolve(&context, &id)?;
             tagged(&stored).json(ModelView {
                 fields: model.fields().iter().map(field_view).collect(),
-                ..view(&model, &stored.record)
+                ..view(&model, &stored.record, enforcement_of(&context, &id))
             })
         }
         Some(other) => return Err(bad_param("format", other, "dtdl, summary or json-schema")),
@@ -169,7 +192,7 @@ pub async fn get(context: HttpRequestContext, id: web::Path<String>) -> Result<H
 }
 
 #[utoipa::path(put, path = "/api/v1/models/{id}", tag = "models", operation_id = "putModel",
-    params(("id" = String, Path, description = "The interface's `@id`"), ConditionHeaders),
+    params(("id" = String, Path, description = "The interface's `@id`"), ModelPutParams, ConditionHeaders),
     request_body(content = Value, description = "One DTDL v2 or v3 interface. The models that it refers to must exist"),
     responses((status = 201, description = "The model is stored", body = ModelView),
         (status = 200, description = "An identical model exists", body = ModelView),
@@ -201,8 +224,19 @@ pub async fn put(
     }
     let writer = writer(&context)?;
     let if_revision = writer.check::<ModelDocument>(&id).await?;
-    let (status, stored) = match find::<ModelDocument>(&context, &id) {
-        Ok(stored) if stored.record.text == text => (StatusCode::OK, stored),
+    let requested = params::<ModelPutParams>(&context.request)?.enforcement;
+    // A stale catalog must not take a stored model for a new one, and reset its setting.
+    if !context.app.backend.sync_catalog(context.remaining()).await {
+        return Err(crate::stale_catalog::not_current());
+    }
+    let known = find::<ModelDocument>(&context, &id).ok();
+    let is_identical = known.as_ref().is_some_and(|stored| stored.record.text == text);
+    // The setting comes first, so that a model that should report is never enforced.
+    if known.is_none() || is_identical && requested.is_some() {
+        settings::store(&context, &id, requested).await?;
+    }
+    let (status, stored) = match known {
+        Some(stored) if is_identical => (StatusCode::OK, stored),
         _ => {
             let (draft, _) = DefinitionDraft::parse(&id, text)?;
             (StatusCode::CREATED, writer.commit(draft, if_revision).await?)
@@ -210,7 +244,7 @@ pub async fn put(
     };
     Ok(tagged(&stored).status(status).json(ModelView {
         warnings: listed(&checked.warnings),
-        ..view(model, &stored.record)
+        ..view(model, &stored.record, enforcement_of(&context, &id))
     }))
 }
 
@@ -218,7 +252,7 @@ pub async fn put(
     params(("id" = String, Path, description = "The model's DTMI"), ConditionHeaders),
     responses((status = 204, description = "The model is deleted. Its devices keep its id, and are no longer validated"),
         (status = 404, description = "The tenant has no such model"),
-        (status = 409, description = "Another model refers to it")))]
+        (status = 409, description = "Another model or a standing assignment refers to it")))]
 pub async fn delete(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let (library, deleted) = (library(&context), id.clone());
     let dependents = listed(blocking(move || library.dependents(&deleted)).await?);
@@ -226,5 +260,13 @@ pub async fn delete(context: HttpRequestContext, id: web::Path<String>) -> Resul
         let detail = format!("{id} is used by {}; delete those first", dependents.join(", "));
         return Err(HttpProblem::new(ProblemKind::ClusterConflict, detail));
     }
-    remove::<ModelDocument>(&context, &id).await
+    let mut assignments = all::<StandingAssignment>(&context).into_iter();
+    if assignments.any(|stored| stored.read_or_skip().is_some_and(|it| it.model == *id)) {
+        let detail =
+            format!("{id} has a standing assignment; delete that first with `holdfast model assignments --delete ID`");
+        return Err(HttpProblem::new(ProblemKind::ClusterConflict, detail));
+    }
+    let response = remove::<ModelDocument>(&context, &id).await?;
+    settings::store(&context, &id, None).await?;
+    Ok(response)
 }
