@@ -250,6 +250,8 @@ class Fixture(ExitStack):
             self.populate_pump(home, pump)
             home.api("PATCH", f"devices/{module}/twin/desired", {"log": "debug"})
         home.api("POST", f"models/{MODEL}/assign", {"where": "id = 'meter'"})
+        home.api("PUT", f"models/{MODEL}/settings", {"enforcement": "report"})
+        home.api("POST", f"models/{MODEL}/assign", {"where": "tags.future = true", "standing": True})
         home.api("PUT", "configurations/eco", {"where": "id = 'gauge'", "desired": {"eco": True}})
         home.api("POST", "jobs", {"name": "finished", "devices": PUMPS, "do": {"tags": {"kind": "pump"}}})
         home.api("PUT", "routes/export", {"feed": "telemetry", "where": "body.t > 0", "to": "export", "from": "oldest"})

@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use actix_web::dev::ServiceResponse;
 use actix_web::{web, HttpMessage, HttpResponse};
-use cluster::catalog::{DefinitionDraft, DefinitionKind};
-use cluster::slo::{BurnLevel, Objective, SloIndicator, SloStatus};
-use node_api::slos::{SloList, SloListParams, SloSpec, SloView, READ_ONLY_FIELDS};
-use node_slo::view;
+use actors::level::Level;
+use cluster::catalog::{DefinitionDraft, DefinitionKind, StoredDefinition};
+use cluster::slo::{BurnLevel, Objective, SloIndicator, SloStatus, HISTORY_SHARD};
+use node_api::slos::{SloList, SloListParams, SloPeriodParams, SloSpec, SloView, READ_ONLY_FIELDS};
+use node_slo::{edit_warnings, view, PeriodReport, SloPeriod};
 use serde_json::{Map, Value};
 
 use crate::auth::Principal;
@@ -44,30 +45,38 @@ pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProbl
         context.remaining(),
     );
     let (statuses, mut items) = (context.finish(statuses, AccessKind::Read).await?, Vec::new());
+    let period = SloPeriodParams {
+        month: query.month,
+        time_zone: query.time_zone,
+        ..SloPeriodParams::default()
+    };
     for tenant in &tenants {
         for stored in definitions.list(tenant.id) {
             let status = statuses.get(&(tenant.id, stored.name.clone()));
-            items.extend(or_skip(view(&tenant.name, &stored, status, cluster.clock().now())));
+            if let Some(view) = or_skip(view(&tenant.name, &stored, status, cluster.clock().now())) {
+                items.push(for_period(&context, &stored, view, &period).await?);
+            }
         }
     }
     Ok(HttpResponse::Ok().json(SloList { items }))
 }
 
 #[utoipa::path(get, path = "/api/v1/slos/{name}", tag = "usage", operation_id = "getSlo",
-    params(("name" = String, Path, description = "SLO")),
-    responses((status = 200, description = "The SLO with its status", body = SloView),
+    params(("name" = String, Path, description = "SLO"), SloPeriodParams),
+    responses((status = 200, description = "The SLO with its status. For a period, check `period.complete`", body = SloView),
         (status = 404, description = "The tenant has no such SLO")))]
 pub async fn get(context: HttpRequestContext, name: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let stored = find(&context, &name)?;
     let status = read_status(&context, &name).await?;
     let now = node_base::clock::now();
-    Ok(tagged(&stored).json(view(&context.tenant_name(), &stored, status.as_ref(), now)?))
+    let view = view(&context.tenant_name(), &stored, status.as_ref(), now)?;
+    Ok(tagged(&stored).json(for_period(&context, &stored, view, &params(&context.request)?).await?))
 }
 
 #[utoipa::path(put, path = "/api/v1/slos/{name}", tag = "usage", operation_id = "putSlo",
     params(("name" = String, Path, description = "1 to 64 letters, digits and -._"), ConditionHeaders), request_body = SloSpec,
-    responses((status = 200, description = "The SLO is counted. A change of indicator, threshold, where or timeslice_target discards its counts", body = SloView),
-        (status = 409, description = "The limit on SLOs is reached")))]
+    responses((status = 200, description = "The SLO is counted. A change of indicator, threshold, where or timeslice_target starts a new budget, keeps the earlier counts, and says so in `warnings`", body = SloView),
+        (status = 409, description = "The limit on SLOs is reached, or the earlier counts cannot be kept before an upgrade is finished")))]
 pub async fn put(
     context: HttpRequestContext,
     name: web::Path<String>,
@@ -85,16 +94,24 @@ pub async fn put(
     let expected = writer.check::<Objective>(&name).await?;
     let known = find::<Objective>(&context, &name).ok();
     let previous = known.as_ref().and_then(|known| known.read_or_skip());
-    objective.since = previous
-        .filter(|it| it.measures_the_same_as(&objective))
-        .map_or(now, |it| it.since);
-    objective.created = objective.since;
+    let dropped = objective.succeed(previous.clone(), now);
+    if objective.created != objective.since && context.app.backend.level() < Level::SLO_PERIODS {
+        let detail = format!(
+            "this edit changes what is measured, and would delete the counts; to keep them, finish the upgrade with \
+             `holdfast cluster upgrade --finish`; to discard them, run `holdfast slo delete {name}` first"
+        );
+        return Err(HttpProblem::new(ProblemKind::ClusterConflict, detail));
+    }
+    let warnings = previous.map(|previous| edit_warnings(&name, &previous, &objective, &dropped));
     // The condition keeps a stale catalog from discarding the counts.
     let revision = expected.unwrap_or(known.map_or(0, |known| known.record.revision));
     let (draft, _) = DefinitionDraft::parse(&name, objective.to_json().to_string())?;
     let stored = writer.commit(draft, Some(revision)).await?;
     let status = read_status(&context, &name).await.ok().flatten();
-    Ok(tagged(&stored).json(view(&context.tenant_name(), &stored, status.as_ref(), now)?))
+    Ok(tagged(&stored).json(SloView {
+        warnings: warnings.unwrap_or_default(),
+        ..view(&context.tenant_name(), &stored, status.as_ref(), now)?
+    }))
 }
 
 #[utoipa::path(delete, path = "/api/v1/slos/{name}", tag = "usage", operation_id = "deleteSlo",
@@ -144,6 +161,35 @@ pub fn count_request(response: &ServiceResponse, route: &str, elapsed: Duration)
         elapsed
     };
     slis.record(SloIndicator::Api, (!has_failed).then_some(latency), 1);
+}
+
+/// Replaces the counts of the window if the parameters name a period.
+async fn for_period(
+    context: &HttpRequestContext,
+    stored: &StoredDefinition<Objective>,
+    mut view: SloView,
+    params: &SloPeriodParams,
+) -> Result<SloView, HttpProblem> {
+    let cluster = &context.data_services()?.cluster;
+    let Some(objective) = stored.read_or_skip() else {
+        return Ok(view);
+    };
+    let now = cluster.clock().now();
+    let period = SloPeriod::parse(params, &objective, now);
+    let Some(period) = period.map_err(|reason| HttpProblem::new(ProblemKind::BadParameter, reason))? else {
+        return Ok(view);
+    };
+    if cluster.level() < Level::SLO_PERIODS {
+        let detail =
+            "periods require all nodes to be upgraded; finish the upgrade with `holdfast cluster upgrade --finish`";
+        return Err(HttpProblem::new(ProblemKind::ClusterConflict, detail));
+    }
+    let report = PeriodReport::new(&(stored.tenant, stored.name.clone()), &objective, period, now);
+    let totals = cluster
+        .rpc()
+        .leader(HISTORY_SHARD, report.request.clone(), context.remaining());
+    report.fill(&mut view, &context.finish(totals, AccessKind::Read).await?);
+    Ok(view)
 }
 
 async fn read_status(context: &HttpRequestContext, name: &str) -> Result<Option<SloStatus>, HttpProblem> {

@@ -6,10 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actors::id::TenantId;
+use actors::level::Level;
 use actors::ports::CallError;
+use actors::time::Timestamp;
 use actors::usage::HOUR_MS;
 use cluster::slo::history::{SloHead, SloHistory, SloKey, SloUpdate};
-use cluster::slo::{SloStatus, HISTORY_SHARD};
+use cluster::slo::{slo_of_history, SloStatus, HISTORY_SHARD};
 use cluster::Cluster;
 use futures::future::join_all;
 use tokio::sync::watch;
@@ -71,9 +73,10 @@ async fn evaluate(
 ) -> Result<BTreeMap<SloKey, SloStatus>, CallError> {
     let sample = ClusterSample::collect(cluster, objectives.clone(), overdue).await?;
     let planned = objectives.clone();
+    let (now, level) = (cluster.clock().now(), cluster.level());
     let replica = cluster.local_shard(HISTORY_SHARD)?;
     let mut updates = replica
-        .read_slo_history(move |history| plan(history, &planned, &sample))
+        .read_slo_history(move |history| plan(history, &planned, &sample, now, level))
         .await?;
     // A stale catalog must not delete a history.
     let deletes = |update: &(String, SloUpdate)| update.1 == SloUpdate::Delete;
@@ -84,7 +87,7 @@ async fn evaluate(
         let is_stored = replica.update_slos(tenant, updates.clone()).await?;
         for (name, update) in updates.into_iter().filter(|_| is_stored) {
             if let SloUpdate::Advance { previous, head } = update {
-                let slo = (tenant, name);
+                let slo = (tenant, slo_of_history(&name).to_owned());
                 let added = head.totals.since(previous);
                 count_events(
                     cluster,
@@ -110,30 +113,39 @@ async fn evaluate(
         .await
 }
 
-fn plan(history: &SloHistory<'_>, objectives: &Objectives, sample: &ClusterSample) -> io::Result<TenantUpdates> {
+fn plan(
+    history: &SloHistory<'_>,
+    objectives: &Objectives,
+    sample: &ClusterSample,
+    now: Timestamp,
+    level: Level,
+) -> io::Result<TenantUpdates> {
     let mut heads = history.heads()?;
     let mut updates = TenantUpdates::new();
     let mut push = |(tenant, name): &SloKey, update| updates.entry(*tenant).or_default().push((name.clone(), update));
-    heads.retain(|slo, head| {
-        let is_current = objectives
-            .get(slo)
-            .is_some_and(|objective| objective.since == head.since);
-        if !is_current {
-            push(slo, SloUpdate::Delete);
+    heads.retain(|key, head| {
+        let objective = objectives.get(&(key.0, slo_of_history(&key.1).to_owned()));
+        let is_retained = objective.is_some_and(|it| it.retains(&key.1, head.since, now));
+        if !is_retained {
+            push(key, SloUpdate::Delete);
         }
-        is_current
+        is_retained
     });
     for (slo, objective) in objectives {
-        let mut head = Box::new(heads.remove(slo).unwrap_or_else(|| SloHead::new(objective.since)));
+        let key = &(slo.0, objective.history_name(&slo.1, objective.since));
+        let mut head = Box::new(heads.remove(key).unwrap_or_else(|| SloHead::new(objective.since)));
         let previous = head.totals;
         let mut observed = sample.observe(slo, objective, &head);
         if observed.down_ms + observed.listener_down_ms > 0 {
-            let hour = history.window(slo, &head, HOUR_MS)?;
+            let hour = history.window(key, &head, HOUR_MS)?;
             observed.events_per_ms = hour.events.total() as f64 / hour.time_ms.max(1_000) as f64;
             observed.good_events_per_ms = hour.events.good as f64 / hour.time_ms.max(1_000) as f64;
         }
         advance(&mut head, objective, observed);
-        push(slo, SloUpdate::Advance { previous, head });
+        if let Some(update) = SloUpdate::quarter_hour(previous, head.totals).filter(|_| level >= Level::SLO_PERIODS) {
+            push(key, update);
+        }
+        push(key, SloUpdate::Advance { previous, head });
     }
     Ok(updates)
 }

@@ -9,6 +9,8 @@ mod evaluator;
 mod freshness;
 mod observation;
 mod overdue;
+mod period;
+mod period_report;
 mod shard_probe;
 #[cfg(test)]
 mod tests;
@@ -24,7 +26,9 @@ use cluster::slo::{Objective, SloIndicator, HISTORY_SHARD};
 use cluster::Cluster;
 use tokio::sync::watch;
 
-pub use view::view;
+pub use period::SloPeriod;
+pub use period_report::PeriodReport;
+pub use view::{edit_warnings, view};
 
 type Objectives = BTreeMap<SloKey, Objective>;
 

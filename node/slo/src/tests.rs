@@ -1,5 +1,7 @@
 //! Budgets and alarms over simulated days.
 
+mod periods;
+
 use actors::id::{GatewayId, TenantId};
 use actors::time::Timestamp;
 use actors::usage::DAY_MS;
@@ -56,12 +58,21 @@ impl StoredSlo {
         };
         change(&mut observed);
         advance(&mut self.head, &self.objective, observed);
-        let ops = SloUpdate::Advance {
+        let advance = SloUpdate::Advance {
             previous,
             head: Box::new(self.head.clone()),
+        };
+        let key = (
+            self.key.0,
+            self.objective.history_name(&self.key.1, self.objective.since),
+        );
+        for update in SloUpdate::quarter_hour(previous, self.head.totals)
+            .into_iter()
+            .chain([advance])
+        {
+            let ops = update.row_changes(SPACE, &key);
+            self.store.write(StateBatch { ops }).unwrap();
         }
-        .row_changes(SPACE, &self.key);
-        self.store.write(StateBatch { ops }).unwrap();
     }
 
     /// Adds the events in each of the minutes.

@@ -5,11 +5,12 @@ use std::time::Duration;
 use actors::time::Timestamp;
 use actors::wire::duration;
 use cluster::catalog::{StoredDefinition, UnreadableDefinition};
-use cluster::slo::{BurnLevel, Objective, SloStatus};
-use node_api::slos::SloView;
+use cluster::slo::history::RETENTION_MS;
+use cluster::slo::{BurnLevel, EarlierMeasurement, Objective, SloStatus};
+use node_api::slos::{SloMeasurement, SloView};
 use node_base::rfc3339;
 
-const STALE_AFTER_MS: u64 = 15_000;
+pub const STALE_AFTER_MS: u64 = 15_000;
 
 /// Without a status, the SLO is `stale`.
 pub fn view(
@@ -18,11 +19,17 @@ pub fn view(
     status: Option<&SloStatus>,
     now: Timestamp,
 ) -> Result<SloView, UnreadableDefinition> {
+    let objective = stored.read_or_skip();
+    let earlier = objective.iter().flat_map(|it| &it.earlier);
     let defined = SloView {
+        earlier: earlier
+            .filter(|it| it.until + RETENTION_MS > now.0)
+            .map(measurement)
+            .collect(),
         name: stored.name.clone(),
         tenant: tenant.to_owned(),
         spec: stored.fields()?,
-        since: rfc3339::text(stored.read_or_skip().map_or(stored.record.changed, |it| it.since)),
+        since: rfc3339::text(objective.as_ref().map_or(stored.record.changed, |it| it.since)),
         updated_at: rfc3339::text(stored.record.changed),
         by: stored.record.changed_by.clone(),
         state: "stale".to_owned(),
@@ -56,4 +63,33 @@ pub fn view(
         burn_rates: status.recent.keys().map(rate).collect(),
         ..defined
     })
+}
+
+/// Tells what replacing a definition did to its counts. `dropped` is the result of [`Objective::succeed`].
+pub fn edit_warnings(
+    name: &str,
+    previous: &Objective,
+    current: &Objective,
+    dropped: &[EarlierMeasurement],
+) -> Vec<String> {
+    let since = rfc3339::text(previous.since);
+    let restart = (previous.since != current.since).then(|| {
+        format!(
+            "the SLO now measures something else, so its error budget and burn rates start again; the counts of \"{}\" \
+             are kept for 90 days: see `holdfast slo show {name} --from {since}`",
+            previous.measures()
+        )
+    });
+    let deletions = dropped.iter().map(measurement).map(|SloMeasurement { from, to, measures }| {
+        format!("the SLO has too many earlier definitions, so the counts of the shortest are deleted: \"{measures}\", {from} to {to}")
+    });
+    restart.into_iter().chain(deletions).collect()
+}
+
+fn measurement(earlier: &EarlierMeasurement) -> SloMeasurement {
+    SloMeasurement {
+        from: rfc3339::text(Timestamp(earlier.since)),
+        to: rfc3339::text(Timestamp(earlier.until)),
+        measures: earlier.measures.clone(),
+    }
 }

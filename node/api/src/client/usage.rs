@@ -7,7 +7,7 @@ use serde_json::{Map, Value};
 
 use super::path::{escape, query};
 use super::{ApiClient, ApiResponse, ClientError};
-use crate::slos::{SloList, SloView};
+use crate::slos::{SloList, SloPeriodParams, SloView};
 use crate::usage::{ChattyParams, ChattyReport, UsageParams, UsageView};
 
 type Result<T> = std::result::Result<ApiResponse<T>, ClientError>;
@@ -40,8 +40,15 @@ impl ApiClient {
         self.get_as(&format!("{SLOS}?all_tenants={all_tenants}")).await
     }
 
-    pub async fn slo(&self, name: &str) -> Result<SloView> {
-        self.get_as(&format!("{SLOS}/{}", escape(name))).await
+    pub async fn slo(&self, name: &str, period: SloPeriodParams) -> Result<SloView> {
+        let query = query(&[
+            ("from", period.from),
+            ("to", period.to),
+            ("month", period.month),
+            ("time_zone", period.time_zone),
+            ("burn_down", period.burn_down.then(|| true.to_string())),
+        ]);
+        self.get_as(&format!("{SLOS}/{}{query}", escape(name))).await
     }
 
     pub async fn put_slo(&self, name: &str, definition: &Map<String, Value>) -> Result<SloView> {

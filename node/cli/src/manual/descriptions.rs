@@ -539,8 +539,9 @@ pub const PROSE: &[(&str, &str)] = &[
     ("model put", "Validates DTDL v2 and v3 interfaces, then uploads them with their dependencies first. If one is \
          invalid, none is uploaded. A version is immutable, and uploading it again changes nothing."),
 ("model check", "Needs no cluster, unless the files refer to models that only the cluster has."),
-("model assign", "Applies to the devices that satisfy the condition now, and replaces an earlier assignment. A model \
-         that a device announces takes precedence."),
+("model assign", "Applies to the devices that satisfy the condition now, and replaces an earlier assignment. With \
+         --standing, a device has the model whenever it satisfies the condition, unless it has an explicit assignment \
+         or a newer condition selects it. A model that a device announces takes precedence over both."),
 ("decoder put", "Rules, series, routes, SQL and the console then see the fields of the selected messages. Stored bytes do \
          not change. CBOR and SenML with a content type need no decoder."),
 (

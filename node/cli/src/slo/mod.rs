@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use actors::wire::duration;
 use clap::{Args, Subcommand};
 use cluster::slo::Objective;
-use node_api::slos::{SloView, READ_ONLY_FIELDS};
+use node_api::slos::{SloPeriodParams, SloPeriodPart, SloView, READ_ONLY_FIELDS};
 use node_formats::numbers::grouped;
 use serde_json::{json, Map, Value};
 
@@ -35,6 +35,22 @@ pub struct SloListArgs {
     target: ClusterTarget,
 }
 
+#[derive(Args, Clone, Debug)]
+pub struct SloPeriodArgs {
+    /// Count from a month (2026-11), a date, a time, or a relative time (-7d) instead of over the window
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
+    from: Option<String>,
+    /// End, exclusive [default: now]
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
+    to: Option<String>,
+    /// Count a calendar month: 2026-11, last or this
+    #[arg(long, value_name = "MONTH", conflicts_with_all = ["from", "to"])]
+    month: Option<String>,
+    /// IANA time zone of months and dates, such as Europe/Berlin [default: UTC]
+    #[arg(long, value_name = "ZONE")]
+    time_zone: Option<String>,
+}
+
 #[derive(Subcommand, Clone, Debug)]
 pub enum SloCommand {
     /// Create or replace an SLO
@@ -59,8 +75,13 @@ pub enum SloCommand {
     #[command(after_help = "Example:\n  holdfast slo list")]
     List(SloListArgs),
     /// Show attainment, remaining error budget and burn rates
-    #[command(after_help = "Example:\n  holdfast slo show ingest")]
-    Show(SloNameArgs),
+    #[command(after_help = "Example:\n  holdfast slo show ingest --month last")]
+    Show {
+        #[command(flatten)]
+        one: SloNameArgs,
+        #[command(flatten)]
+        period: SloPeriodArgs,
+    },
     /// Print SLOs as OpenSLO or as Prometheus rules
     #[command(after_help = "Example:\n  holdfast slo export --format prometheus")]
     Export {
@@ -94,18 +115,32 @@ pub async fn run(command: SloCommand, output: OutputMode) -> Result<(), CliError
                     response.body.since
                 ))
             });
+            response.body.warnings.iter().for_each(|it| output::warning(it));
         }
         SloCommand::List(list) => {
             let response = client(&list.target)?.list_slos(list.all_tenants).await?;
             output.print(&response.raw, || print_list(&response.body.items));
         }
-        SloCommand::Show(one) => {
-            let response = client(&one.target)?.slo(&one.name).await?;
+        SloCommand::Show { one, period } => {
+            let has_period = period.from.is_some() || period.to.is_some() || period.month.is_some();
+            let period = SloPeriodParams {
+                from: period.from,
+                to: period.to,
+                month: period.month,
+                time_zone: period.time_zone,
+                burn_down: false,
+            };
+            let response = client(&one.target)?.slo(&one.name, period).await?;
+            if has_period && response.body.period.is_none() {
+                let error = CliError::new(Exit::BadInput, "the node does not support periods");
+                return Err(error.advise("upgrade the cluster, or omit the period"));
+            }
             output.print(&response.raw, || print_one(&response.body));
+            response.body.warnings.iter().for_each(|it| output::warning(it));
         }
         SloCommand::Export { name, format, list } => {
             let slos = match name {
-                Some(name) => vec![client(&list.target)?.slo(&name).await?.body],
+                Some(name) => vec![client(&list.target)?.slo(&name, SloPeriodParams::default()).await?.body],
                 None => client(&list.target)?.list_slos(list.all_tenants).await?.body.items,
             };
             export::print(format, &slos, output);
@@ -201,14 +236,22 @@ fn print_one(slo: &SloView) {
         .into_iter()
         .map(|(window, rate)| format!("{window}: {}", times(*rate)))
         .collect();
+    let period = slo.period.as_ref().map(|it| {
+        let remark = if it.complete { "" } else { " (incomplete)" };
+        format!("{} to {}{remark}", it.from, it.to)
+    });
     let rows = [
         ("about", slo.spec.about.clone().unwrap_or_default()),
         ("objective", objective(slo)),
         ("where", slo.spec.condition.clone().unwrap_or_default()),
-        ("state", slo.state.clone()),
+        (if period.is_some() { "state now" } else { "state" }, slo.state.clone()),
+        ("period", period.clone().unwrap_or_default()),
         ("attainment", percent(slo.attainment)),
         ("budget_remaining", percent(slo.budget_remaining)),
-        ("burn_rate", rates.join(", ")),
+        (
+            if period.is_some() { "burn_rate now" } else { "burn_rate" },
+            rates.join(", "),
+        ),
         (
             &slo.spec.budgeting_method,
             format!("{} good, {} bad", grouped(slo.good), grouped(slo.bad)),
@@ -225,9 +268,36 @@ fn print_one(slo: &SloView) {
                 .join(", "),
         ),
     ];
-    let rows = rows.into_iter().filter(|(_, value)| !value.is_empty());
+    let earlier = slo
+        .earlier
+        .iter()
+        .map(|it| ("earlier", format!("{} to {}: {}", it.from, it.to, it.measures)));
+    let rows = rows.into_iter().chain(earlier.filter(|_| period.is_none()));
+    let rows = rows.filter(|(_, value)| !value.is_empty());
     output::table(
         &["slo", &slo.name],
         rows.map(|(key, value)| vec![key.to_owned(), value]).collect(),
     );
+    if let Some(period) = slo
+        .period
+        .as_ref()
+        .filter(|it| !slo.earlier.is_empty() && !it.parts.is_empty())
+    {
+        let row = |it: &SloPeriodPart| {
+            let measurement = it.measurement.clone();
+            vec![
+                measurement.from,
+                measurement.to,
+                measurement.measures,
+                percent(it.attainment),
+                grouped(it.good),
+                grouped(it.bad),
+            ]
+        };
+        output::line("");
+        output::table(
+            &["from", "to", "measures", "attainment", "good", "bad"],
+            period.parts.iter().map(row).collect(),
+        );
+    }
 }
