@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use serde::Deserialize;
 
 use super::action::{self, RuleAction};
-use super::detector::{DetectorSettings, DETECTORS_MAX, HISTORY_DEFAULT, HISTORY_RANGE};
+use super::detector::{DetectorKind, DetectorSettings, DETECTORS_MAX};
 use super::{Severity, SkipCounters, UndecidedCounter};
 use crate::device::Command;
 use crate::event_time::TimeSource;
@@ -71,6 +71,7 @@ struct RuleSpec {
     condition: Option<String>,
     window: Option<RuleWindowSpec>,
     history: Option<serde_json::Value>,
+    detector: Option<DetectorKind>,
     #[serde(default, rename = "let")]
     lets: BTreeMap<String, String>,
     raise: Option<String>,
@@ -343,7 +344,12 @@ impl Rule {
         reported_values
             .iter_mut()
             .for_each(|(_, part)| part.collect_aggregate_inputs(&mut aggregates));
-        let detection = detector_settings(&aggregates, message_filter.as_ref(), spec.history.as_ref())?;
+        let detection = detector_settings(
+            &aggregates,
+            message_filter.as_ref(),
+            spec.detector,
+            spec.history.as_ref(),
+        )?;
         for AggregateInput { expr, .. } in aggregates.iter().filter(|input| input.is_detected) {
             if reported_values.iter().all(|(_, known)| known != expr) {
                 reported_values.push((expr.to_string(), expr.clone()));
@@ -604,10 +610,12 @@ fn check_group<'a>(
 fn detector_settings(
     inputs: &[AggregateInput],
     filter: Option<&Expr>,
+    kind: Option<DetectorKind>,
     history: Option<&serde_json::Value>,
 ) -> Result<Option<DetectorSettings>, String> {
     match inputs.iter().filter(|input| input.is_detected).count() {
         0 if history.is_some() => return Err("history needs anomaly(), spike_and_dip() or change_point()".to_owned()),
+        0 if kind.is_some() => return Err("detector needs anomaly(), spike_and_dip() or change_point()".to_owned()),
         0 => return Ok(None),
         count if count < inputs.len() => {
             return Err("anomaly detectors cannot be combined with aggregates; write a rule for each".to_owned())
@@ -619,11 +627,7 @@ fn detector_settings(
         }
         _ => {}
     }
-    let history = history.map_or(Some(HISTORY_DEFAULT), |count| count.as_u64()?.try_into().ok());
-    let (min, max) = HISTORY_RANGE.into_inner();
-    let history = history
-        .filter(|count| HISTORY_RANGE.contains(count))
-        .ok_or(format!("history must be a number of values from {min} to {max}"))?;
+    let kind = kind.unwrap_or_default();
     let texts: Vec<String> = inputs
         .iter()
         .map(|input| &input.expr)
@@ -632,7 +636,8 @@ fn detector_settings(
         .collect();
     Ok(Some(DetectorSettings {
         inputs: crc32c::crc32c(texts.join("\n").as_bytes()),
-        history,
+        history: kind.history(history)?,
+        kind,
     }))
 }
 

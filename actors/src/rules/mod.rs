@@ -35,7 +35,7 @@ pub use backtest::{Backtest, BacktestAlarm, GroupBacktest};
 pub use context::RuleEvalCache;
 pub use deferred::release_deferred;
 pub use definition::{Rule, RuleTrigger};
-pub use detector::{AnomalyDetector, DetectorInput, DetectorSettings, RuleDetectors};
+pub use detector::{AnomalyDetector, DetectorInput, DetectorKind, DetectorSettings, RuleDetectors};
 pub use device_action::{device_actions, rejection_event, DeviceAction};
 pub use edge_scope::EdgeRuleScope;
 pub use erasure::discard_rule_state;

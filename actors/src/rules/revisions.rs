@@ -48,13 +48,14 @@ impl Rule {
             || track.alarm.is_some() && self.revision > checked
     }
 
-    /// The feature level that is required to parse the rule's expressions and `run_at`.
+    /// The feature level that is required to parse the rule's expressions, `detector` and `run_at`.
     pub fn expression_level(&self) -> Level {
         let conditions = [&self.device_filter, &self.message_filter, &self.raise, &self.clear]
             .into_iter()
             .flatten();
         let all = conditions.chain(self.reported_values.iter().map(|(_, part)| part));
         all.map(Expr::level)
+            .chain(self.detection.map(|settings| settings.kind.level()))
             .chain(self.runs_at_edge.then_some(Level::EDGES))
             .max()
             .unwrap_or_default()

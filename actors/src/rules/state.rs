@@ -213,7 +213,7 @@ impl DeviceRuleState {
         let panes: usize = panes.map(|pane| size_of_val(&*pane.sums)).sum();
         let alarms = self.all.len() + self.pending.len() + self.dead.len();
         let detectors = self.all.iter().flat_map(|track| &track.detectors);
-        let detectors: usize = detectors.map(|it| size_of_val(&*it.all)).sum();
+        let detectors: usize = detectors.map(RuleDetectors::heap_bytes).sum();
         size_of::<Self>() + panes + detectors + alarms * 2 * size_of::<Alarm>() + size_of_val(&*self.ended)
     }
 

@@ -10,8 +10,10 @@ fn noise(index: u64) -> f64 {
     (0..12).map(uniform).sum::<f64>() - 6.0
 }
 
-fn anomaly_rule() -> RuleFixture {
-    RuleFixture::with_rule("odd", json!({ "raise": "anomaly(body.t)" }))
+const DETECTORS: [&str; 2] = ["range", "routine"];
+
+fn anomaly_rule(detector: &str) -> RuleFixture {
+    RuleFixture::with_rule("odd", json!({ "raise": "anomaly(body.t)", "detector": detector }))
 }
 
 /// The positions of the values that raise an alarm. The state is stored and loaded after each value.
@@ -37,19 +39,21 @@ fn each_incident_is_one_alarm_at_any_scale_and_offset() {
                 _ => 0.0,
             }
     };
-    let run = |scale: f64, offset: f64| {
-        raised(
-            &mut anomaly_rule(),
-            (0..2_200).map(|index| signal(index) * scale + offset),
-        )
-    };
-    let expected = run(1.0, 0.0);
-    assert!(
-        matches!(expected[..], [500, 900, 1_200, 1_500, 2_000..=2_030]),
-        "{expected:?}"
-    );
-    for (scale, offset) in [(1e-12, 0.0), (1e12, -1e15), (-1.0, 1e9)] {
-        assert_eq!(run(scale, offset), expected);
+    for detector in DETECTORS {
+        let run = |scale: f64, offset: f64| {
+            raised(
+                &mut anomaly_rule(detector),
+                (0..2_200).map(|index| signal(index) * scale + offset),
+            )
+        };
+        let expected = run(1.0, 0.0);
+        assert!(
+            matches!(expected[..], [500, 900, 1_200, 1_500, 2_000..=2_030]),
+            "{expected:?}"
+        );
+        for (scale, offset) in [(1e-12, 0.0), (1e12, -1e15), (-1.0, 1e9)] {
+            assert_eq!(run(scale, offset), expected);
+        }
     }
 }
 
@@ -63,18 +67,22 @@ fn steady_signals_raise_nothing_and_state_stays_small() {
         |index| if index < 400 { 0.3 } else { 0.1 + 0.2 },
         |index| (index as f64 / 20.0).sin(),
     ] {
-        let mut fixture = anomaly_rule();
-        assert_eq!(raised(&mut fixture, (0..10_000).map(signal)), [0; 0]);
-        assert!(codec::encode(&fixture.state.rules).len() < 256);
-        assert_eq!(raised(&mut fixture, [1e6]), [0]);
-        assert_eq!(fixture.alarm().unwrap().severity.name(), "info");
+        for (detector, bytes_max) in [("range", 256), ("routine", 512)] {
+            let mut fixture = anomaly_rule(detector);
+            assert_eq!(raised(&mut fixture, (0..10_000).map(signal)), [0; 0]);
+            assert!(codec::encode(&fixture.state.rules).len() < bytes_max);
+            assert_eq!(raised(&mut fixture, [1e6]), [0]);
+            assert_eq!(fixture.alarm().unwrap().severity.name(), "info");
+        }
     }
 }
 
 #[test]
 fn a_repeated_spike_of_a_constant_signal_is_found_again() {
     let values = (0..700).map(|index| f64::from([400, 600].contains(&index)));
-    assert_eq!(raised(&mut anomaly_rule(), values), [400, 600]);
+    for detector in DETECTORS {
+        assert_eq!(raised(&mut anomaly_rule(detector), values.clone()), [400, 600]);
+    }
 }
 
 #[test]
@@ -86,8 +94,9 @@ fn only_an_edit_of_the_watched_values_restarts_the_warm_up() {
         ),
         (json!({ "raise": "anomaly(body.t * 2)" }), 0),
         (json!({ "raise": "anomaly(body.t)", "history": 500 }), 0),
+        (json!({ "raise": "anomaly(body.t)", "detector": "routine" }), 0),
     ] {
-        let mut fixture = anomaly_rule();
+        let mut fixture = anomaly_rule("range");
         raised(&mut fixture, (0..400).map(noise));
         fixture.apply_edit(edit);
         assert_eq!(raised(&mut fixture, [50.0]).len(), alarms);
@@ -99,15 +108,17 @@ fn only_an_edit_of_the_watched_values_restarts_the_warm_up() {
 /// Replicas of different versions must compute the same state from the same log.
 #[test]
 fn the_arithmetic_is_stable() {
-    let mut fixture = anomaly_rule();
-    raised(
-        &mut fixture,
-        (0..9_000).map(|index| (noise(index).exp2() * 100.0).round()),
-    );
-    assert_eq!(
-        crc32c::crc32c(&codec::encode(&fixture.state.rules.unwrap().all[0].detectors)),
-        3_496_174_559
-    );
+    for (detector, checksum) in [("range", 3_496_174_559), ("routine", 3_925_647_623)] {
+        let mut fixture = anomaly_rule(detector);
+        raised(
+            &mut fixture,
+            (0..9_000).map(|index| (noise(index).exp2() * 100.0).round()),
+        );
+        assert_eq!(
+            crc32c::crc32c(&codec::encode(&fixture.state.rules.unwrap().all[0].detectors)),
+            checksum
+        );
+    }
 }
 
 #[test]

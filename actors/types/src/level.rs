@@ -176,6 +176,8 @@ impl Level {
     pub const DEVICE_COUNTS: Self = Self(3);
     /// Nodes report their probes for SLOs, and shards count the messages to devices that are overdue.
     pub const SLO_PROBES: Self = Self(3);
+    /// Rules have the anomaly detector `routine`.
+    pub const ROUTINE_DETECTOR: Self = Self(3);
     /// The highest level that this binary supports.
     pub const MAX_SUPPORTED: Self = Self(3);
 

@@ -91,7 +91,7 @@ fn read_detector_update(event: &mut Event, fields: &mut FieldReader<'_>) -> Opti
         return None;
     };
     fields.text()?.clone_into(&mut input.rule);
-    (input.settings.inputs, input.settings.history) = (fields.number()?, fields.number()?);
+    input.settings = (fields.number::<u32>()?, fields.number::<u32>()?).into();
     for value in &mut input.values {
         *value = fields.optional(|fields| Some(f64::from_le_bytes(*fields.0.split_off(..8)?.first_chunk()?)))?;
     }
@@ -202,6 +202,9 @@ mod tests {
         let settings = actors::rules::DetectorSettings {
             inputs: u32::MAX,
             history: 8_000,
+            kind: value.map_or(actors::rules::DetectorKind::Range, |_| {
+                actors::rules::DetectorKind::Routine
+            }),
         };
         Event::DetectorsUpdated(Box::new(actors::rules::DetectorInput {
             rule,

@@ -21,7 +21,7 @@ pub async fn post(
     body: HttpRequestBody,
 ) -> Result<HttpResponse, HttpProblem> {
     let name = name.into_inner();
-    let rule = load_rule(&context, &name, &body)?;
+    let rule = load_rule(&context, &name, &body).await?;
     if rule.on != RuleTrigger::Telemetry {
         let detail = "only rules on telemetry can be backtested: other records are not retained long enough";
         return Err(HttpProblem::new(ProblemKind::InvalidBody, detail));
@@ -33,9 +33,9 @@ pub async fn post(
     Ok(HttpResponse::Ok().json(node_analytics::backtest::run(context.client(), rule, range).await?))
 }
 
-fn load_rule(context: &HttpRequestContext, name: &str, body: &HttpRequestBody) -> Result<Rule, HttpProblem> {
+async fn load_rule(context: &HttpRequestContext, name: &str, body: &HttpRequestBody) -> Result<Rule, HttpProblem> {
     let text = if !body.bytes.is_empty() {
-        super::rules::rule_json(body)?
+        super::rules::submitted_rule(context, name, body).await?.0
     } else {
         let at = (context.tenant, DefinitionKind::Rule, name.to_owned());
         let definitions = context.app.backend.definitions();

@@ -91,6 +91,7 @@ mod restore;
 mod retention;
 mod rewrap;
 mod router;
+mod rule_detectors;
 mod rules;
 mod sample;
 mod sas_auth;

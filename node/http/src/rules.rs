@@ -16,13 +16,19 @@ use super::body::{HttpRequestBody, JSON};
 use super::context::HttpRequestContext;
 use super::definitions::{all, find, remove, tagged, writer, ConditionHeaders};
 use super::problem::{HttpProblem, ProblemKind};
+use super::rule_detectors;
 
 /// An unreadable rule is shown with a warning, so that it can be corrected.
-fn rule_view(stored: &StoredDefinition<Option<Rule>>) -> RuleView {
+fn rule_view(context: &HttpRequestContext, stored: &StoredDefinition<Option<Rule>>) -> RuleView {
     let (rule, warnings) = match stored.read() {
         Ok(rule) => (rule, None),
         Err(error) => (None, Some(vec![error.to_string()])),
     };
+    let mut definition: Map<String, Value> = stored.fields().unwrap_or_default();
+    // A rule that is turned off may have detectors too.
+    if rule.as_ref().is_none_or(Rule::detects_anomalies) {
+        rule_detectors::show(context, &mut definition);
+    }
     RuleView {
         default_severity: rule
             .filter(Rule::detects_anomalies)
@@ -30,7 +36,7 @@ fn rule_view(stored: &StoredDefinition<Option<Rule>>) -> RuleView {
         name: stored.name.clone(),
         updated_at: rfc3339::text(stored.record.changed),
         by: stored.record.changed_by.clone(),
-        rule: stored.fields().unwrap_or_default(),
+        rule: definition,
         watch: None,
         warnings,
     }
@@ -74,17 +80,32 @@ fn table_view(stored: &StoredDefinition<LookupTable>) -> TableView {
 
 /// Returns the rule's JSON without the read-only fields of a GET response.
 pub fn rule_json(body: &HttpRequestBody) -> Result<String, HttpProblem> {
+    Ok(Value::Object(writable_fields(body)?).to_string())
+}
+
+/// Returns the JSON that is stored for a submitted rule, and a warning about its anomaly detector.
+pub async fn submitted_rule(
+    context: &HttpRequestContext,
+    name: &str,
+    body: &HttpRequestBody,
+) -> Result<(String, Option<String>), HttpProblem> {
+    let mut fields = writable_fields(body)?;
+    let warning = rule_detectors::choose(context, name, &mut fields).await?;
+    Ok((Value::Object(fields).to_string(), warning))
+}
+
+fn writable_fields(body: &HttpRequestBody) -> Result<Map<String, Value>, HttpProblem> {
     let mut fields: Map<String, Value> = body.exact_object(&[JSON])?;
     for read_only in ["name", "updated_at", "by", "watch", "warnings", "default_severity"] {
         fields.remove(read_only);
     }
-    Ok(Value::Object(fields).to_string())
+    Ok(fields)
 }
 
 #[utoipa::path(get, path = "/api/v1/rules", tag = "alarms", operation_id = "listRules",
     responses((status = 200, description = "All rules of the tenant", body = RuleList)))]
 pub async fn list(context: HttpRequestContext) -> HttpResponse {
-    let items = all(&context).iter().map(rule_view).collect();
+    let items = all(&context).iter().map(|it| rule_view(&context, it)).collect();
     HttpResponse::Ok().json(RuleList { items })
 }
 
@@ -97,7 +118,7 @@ pub async fn get(context: HttpRequestContext, name: web::Path<String>) -> Result
     context.reserve_page().await?;
     Ok(tagged(&stored).json(RuleView {
         watch: Some(watch(&context, &name).await),
-        ..rule_view(&stored)
+        ..rule_view(&context, &stored)
     }))
 }
 
@@ -111,13 +132,15 @@ pub async fn put(
     name: web::Path<String>,
     body: HttpRequestBody,
 ) -> Result<HttpResponse, HttpProblem> {
-    let (draft, rule) = DefinitionDraft::<Option<Rule>>::parse(&name, rule_json(&body)?)?;
-    let warnings = check(&context, rule.as_ref())?;
+    let (text, warning) = submitted_rule(&context, &name, &body).await?;
+    let (draft, rule) = DefinitionDraft::<Option<Rule>>::parse(&name, text)?;
+    let mut warnings = check(&context, rule.as_ref())?;
+    warnings.extend(warning);
     let writer = crate::test_runs::writer(&context, cluster::catalog::DefinitionKind::Rule, &name).await?;
     let stored = writer.put(draft).await?;
     Ok(tagged(&stored).json(RuleView {
         warnings: (!warnings.is_empty()).then_some(warnings),
-        ..rule_view(&stored)
+        ..rule_view(&context, &stored)
     }))
 }
 

@@ -24,14 +24,20 @@ pub(crate) struct MarkCache {
 }
 
 impl StampService {
-    /// Fails if `peer` answers that it cannot store the settings of a tenant, which would stop the tenant's replication.
-    /// An outage of the peer must not prevent a change, least of all after a failover.
+    /// The reason, if `peer` answers that it is below `needed`, which is at least 3. An outage of the peer must not
+    /// prevent a change, least of all after a failover.
+    pub async fn lacks_level(&self, peer: &str, needed: Level) -> Option<String> {
+        match self.call_peer::<Level>(peer, LinkRequest::FeatureLevel).await {
+            Ok(level) => (level < needed).then(|| format!("it has level {}", level.0)),
+            Err(StampError::Conflict(reason)) => Some(reason),
+            Err(_) => None,
+        }
+    }
+
+    /// Fails if `peer` cannot store the settings of a tenant, which would stop the tenant's replication.
     pub async fn check_stores_settings(&self, peer: &str) -> Result<()> {
-        let reason = match self.call_peer::<Level>(peer, LinkRequest::FeatureLevel).await {
-            Ok(level) if level >= Level::SETTINGS => return Ok(()),
-            Ok(level) => format!("it has level {}", level.0),
-            Err(StampError::Conflict(reason)) => reason,
-            Err(_) => return Ok(()),
+        let Some(reason) = self.lacks_level(peer, Level::SETTINGS).await else {
+            return Ok(());
         };
         Err(StampError::Conflict(format!(
             "a tenant with its own settings needs feature level {} on stamp {peer} ({reason}); run \

@@ -3,7 +3,7 @@
 mod publisher;
 mod readings;
 
-use actors::rules::{DetectorInput, DetectorSettings, DeviceRuleState};
+use actors::rules::{DetectorInput, DetectorKind, DetectorSettings, DeviceRuleState};
 use chaos::harness::{ClusterLauncher, HarnessError, Interrupt};
 use chaos::local_cluster::LocalCluster;
 use node_api::client::{ApiClient, ClientError};
@@ -141,7 +141,8 @@ fn anomaly_state_bytes() -> f64 {
     let mut state = DeviceRuleState::default();
     let settings = DetectorSettings {
         inputs: u32::MAX,
-        history: 100_000,
+        history: 150_000,
+        kind: DetectorKind::Routine,
     };
     for value in 0..settings.history {
         state.update_detectors(&DetectorInput {

@@ -270,6 +270,7 @@ pub fn rule() -> Value {
         "where": text, "per": text,
         "window": table(json!({ "tumbling": text, "hopping": {}, "session": text, "last": { "type": "integer" } })),
         "let": object, "raise": text, "clear": text, "silent": text, "hold": text, "history": { "type": "integer" },
+        "detector": { "enum": ["routine", "range"] },
         "severity": { "enum": ["info", "warning", "critical"] },
         "latch": { "type": "boolean" },
         "run_at": text,

@@ -6,6 +6,7 @@ use actors::device::{DeviceState, KeyOwner, TwinSection};
 use actors::edge::{DeviceExtras, DeviceSnapshot, UpstreamMessage};
 use actors::id::{DeviceId, DeviceKey, ImageId, TenantId};
 use actors::ports::CallError;
+use actors::rules::DetectorKind;
 use actors::wire::codec;
 use bytes::Bytes;
 use cluster::api::{digest_of, MessageQuery, MessageSelection, ScopeEntry};
@@ -224,7 +225,13 @@ impl EdgeHub {
         }
     }
 
-    pub(super) async fn definitions(&self, edge: &DeviceKey, known: u64) -> Result<Option<Vec<EdgeDefinition>>> {
+    /// `is_bare`: the edge sends no envelopes, so its version is too old for the routine detector.
+    pub(super) async fn definitions(
+        &self,
+        edge: &DeviceKey,
+        known: u64,
+        is_bare: bool,
+    ) -> Result<Option<Vec<EdgeDefinition>>> {
         // The poll that announced the change may have reached another node.
         if !self.cluster.freshness().sync(DEADLINE).await {
             return Err(EdgeError::Unavailable("the upstream node is not ready".to_owned()));
@@ -262,11 +269,11 @@ impl EdgeHub {
         });
         let kind = DefinitionKind::Rule;
         let rules = scope.rules.into_iter().filter_map(|name| {
-            Some(EdgeDefinition {
-                kind,
-                text: text_of(kind, &name)?,
-                name,
-            })
+            let mut text = text_of(kind, &name)?;
+            if is_bare {
+                DetectorKind::fall_back_to_range(&mut text);
+            }
+            Some(EdgeDefinition { kind, text, name })
         });
         let all: Vec<_> = tables.chain(decoders).chain(rules).collect();
         self.record_rules(edge, &all).await?;

@@ -235,7 +235,7 @@ impl EdgeHub {
             EdgeRequest::Fetch(devices) => codec::encode(&self.fetch(edge, devices).await),
             EdgeRequest::WholeScope { digest } => codec::encode(&self.list_whole_scope(edge, digest).await),
             EdgeRequest::FetchWhole { devices, .. } => codec::encode(&self.fetch_whole(edge, devices).await),
-            EdgeRequest::Definitions { digest } => codec::encode(&self.definitions(edge, digest).await),
+            EdgeRequest::Definitions { digest } => codec::encode(&self.definitions(edge, digest, header.is_bare).await),
             EdgeRequest::Image { device, id, offset } => {
                 codec::encode(&self.read_image(edge, device, (id, offset)).await)
             }

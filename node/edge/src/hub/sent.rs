@@ -118,7 +118,7 @@ impl EdgeHub {
         let state = read_state(&self.cluster, edge).await?;
         let has_connected = state.edge_identity().is_some_and(|it| !it.report.is_empty());
         if has_connected && sent_to(&state).is_none_or(|sent| sent.rules.is_empty()) {
-            Box::pin(self.definitions(edge, 0)).await?;
+            Box::pin(self.definitions(edge, 0, true)).await?;
         }
         Ok(())
     }

@@ -1,6 +1,7 @@
 //! Installs the rules, tables and decoders from upstream in the edge's catalog.
 
 use actors::id::TenantId;
+use actors::rules::DetectorKind;
 use cluster::api::digest_of;
 use cluster::catalog::{DefinitionChange, DefinitionKind};
 use serde_json::{Map, Value};
@@ -44,6 +45,9 @@ impl EdgeUplink {
         for EdgeDefinition { kind, name, mut text } in known.iter().cloned() {
             if kind == DefinitionKind::Rule {
                 text = local_rule(&text, &*self.settings.has_destination);
+                if self.cluster.level() < DetectorKind::Routine.level() {
+                    DetectorKind::fall_back_to_range(&mut text);
+                }
                 if let Err(reason) = actors::rules::Rule::compile(&name, 0, &text) {
                     failure = Err(EdgeError::Invalid(format!(
                         "{name} may need a newer version on the edge: {reason}"
