@@ -17,6 +17,7 @@ mod backup_export;
 mod backups;
 mod body;
 mod ca;
+mod charts;
 mod client_address;
 mod cluster;
 pub mod config;

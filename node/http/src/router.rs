@@ -17,7 +17,7 @@ use utoipa::OpenApi;
 use super::auth::{authenticate, guard, AuthRequirement};
 use super::problem::{HttpProblem, ProblemKind};
 use super::{
-    alarms, archive, archive_columns, artifacts, audit, azure, backtest, backup_export, backups, ca, cluster,
+    alarms, archive, archive_columns, artifacts, audit, azure, backtest, backup_export, backups, ca, charts, cluster,
     configurations, console, credentials, dashboards, dead_letters, decoders, deliveries, dependencies, destinations,
     device_exports, device_imports, devices, dps, drills, edges, enrollments, erasures, est, events, fault_leases,
     feed_routes, feeds, iceberg, individual_enrollments, ingest, jobs, membership, messages, methods, metrics_history,
@@ -90,6 +90,7 @@ resources! { ApiPaths describes API, api, "/api",
         get Token(DevicesRead) => telemetry::get,
         post Token(Operation::WriteTelemetry.permission()) => ingest::post
     }
+    "/v1/charts" { post Token(DevicesRead) => charts::post }
     "/v1/telemetry-series" { get Token(DevicesRead) => series::get }
     "/v1/devices/{id}/telemetry/batch" { post Token(Operation::WriteTelemetry.permission()) => ingest::batch }
     "/v1/devices/{id}/credentials" {
