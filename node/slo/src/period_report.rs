@@ -90,7 +90,7 @@ impl<'a> PeriodReport<'a> {
         view.period = Some(SloPeriodView {
             from: text(period.from.0),
             to: text(period.to.0),
-            time_zone: period.zone.name().to_owned(),
+            time_zone: period.zone.to_owned(),
             complete: gaps.is_empty(),
             parts,
             burn_down: self.burn_down(totals, sum.total()),

@@ -74,7 +74,12 @@ impl UsageCalendar {
         Ok(Self { zone, rules })
     }
 
-    pub(crate) fn name(&self) -> &'static str {
+    /// Parses a month, a date, a time or a relative time, without rounding it. `name` is that of the parameter.
+    pub fn time(&self, name: &str, text: &str, now: Timestamp) -> Result<Timestamp, UsageParamError> {
+        self.parse_time(name, text, now).map(|time| Timestamp(time.ms))
+    }
+
+    pub fn name(&self) -> &'static str {
         self.zone.unwrap_or(TimeZone::UTC).name()
     }
 
