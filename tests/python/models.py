@@ -70,6 +70,54 @@ def writes(cluster: Stamp, _: Stamp) -> None:
     api(cluster, "POST", "jobs", {"name": "d", "where": "id = 'plain'", "do": {"twin": patch}})
 
 
+def adoption(cluster: Stamp, _: Stamp) -> None:
+    cluster.create()
+    store(cluster, "pump", [{"t": 20.5}])
+    draft, pumps = "dtmi:acme:Draft;1", "tags.kind = 'pump'"
+    document = json.loads(cluster.run("model", "infer"))
+    speed = {"@type": "Property", "name": "speed", "schema": "double", "writable": True}
+    motor = {"@id": "dtmi:acme:Motor;1", "@type": "Interface", "contents": [speed]}
+    document["contents"].append({"@type": "Component", "name": "motor", "schema": motor})
+    cluster.run("model", "put", cluster.scratch("draft.json", json.dumps(document | {"@id": draft})), str(FILE))
+
+    def model_of(device: str) -> object:
+        return api(cluster, "GET", f"devices/{device}/twin").get("model")
+
+    def tag(device: str, kind: str) -> object:
+        api(cluster, "PATCH", f"devices/{device}/twin", {"tags": {"kind": kind}})
+        return model_of(device)
+
+    assert tag("pump", "pump") is None
+    assert "warnings" not in cluster.result("model", "assign", draft, "--where", pumps, "--standing")
+    api(cluster, "POST", "device-imports", {"devices": [{"id": "new", "tags": {"kind": "pump"}}]})
+    assert [model_of("pump"), model_of("new"), tag("new", "fan"), tag("new", "pump")] == [draft, draft, None, draft]
+
+    writes = [
+        ("PATCH", "/api/v1/devices/pump/twin", {"desired": {"größe": 1}}),
+        ("PATCH", "/twins/pump", {"properties": {"desired": {"azure": 1}}}),
+        ("POST", "/api/v1/devices/pump/methods/reboot", {}),
+        ("POST", "/api/v1/jobs", {"name": "a", "where": pumps, "do": {"method": {"name": "reboot"}}}),
+        ("PUT", "/api/v1/configurations/c", {"where": pumps, "desired": {"eco": True}}),
+    ]
+    for method, route, body in writes:
+        response = cluster.send(method, route, body)
+        assert response.status != 422 and draft in response.headers["Holdfast-Warning"], response
+    assert cluster.metric("holdfast_model_reported_writes_total") == len(writes)
+    eventually("the log lists them", lambda: api(cluster, "GET", f"audit?object=mismatch%20{draft}")["items"])
+    api(cluster, "PATCH", "devices/pump/twin/desired", {"motor": {"speed": 2}})
+    assert api(cluster, "GET", "devices/pump/twin")["desired"]["motor"] == {"__t": "c", "speed": 2}
+
+    cluster.run("model", "set", draft, "--enforcement", "enforce")
+    cluster.run("model", "put", str(cluster.scratch("again.json", json.dumps(document | {"@id": draft}))))
+    assert cluster.send("POST", "/api/v1/devices/pump/methods/reboot", {}).status == 422
+    assert "enforced" in cluster.result("model", "assign", PUMP, "--where", "id = 'new'")["warnings"][0]
+    assert "standing" in cluster.run("model", "delete", draft, code=65)
+    [standing] = cluster.result("model", "assignments")["items"]
+    cluster.run("model", "assignments", "--delete", standing["id"])
+    eventually("the device loses the model", lambda: model_of("pump") is None)
+    assert model_of("new") == PUMP
+
+
 def telemetry(cluster: Stamp, _: Stamp) -> None:
     start(cluster)
     received = webhook(cluster, "pager")
@@ -146,4 +194,4 @@ def console(cluster: Stamp, _: Stamp) -> None:
 
 
 if __name__ == "__main__":
-    run_scenario([versions, writes, telemetry, components, simulated_fleet, console], sys.argv[1:])
+    run_scenario([versions, writes, adoption, telemetry, components, simulated_fleet, console], sys.argv[1:])

@@ -11,6 +11,8 @@ from pathlib import Path
 import cbor2
 from edge_site import Site
 from edges import webhook
+from paho.mqtt.client import Client
+from paho.mqtt.enums import CallbackAPIVersion
 from polling import eventually
 from stamp_cluster import Stamp, run_scenario
 from telemetry_steps import alarms, api, series, sql, store
@@ -41,6 +43,27 @@ def put_decoder(cluster: Stamp) -> None:
     assert "acme.Reading" in cluster.run(*put, descriptor, "--message", "acme.Other", code=65)
     assert "tags.kind" in cluster.run(*put, descriptor, "--where", "tags.kind = 'a'", code=65)
     cluster.run(*put, descriptor, "--where", "stream = 'meter'", "--message", "acme.Reading")
+
+
+def empty_will(cluster: Stamp, _: Stamp) -> None:
+    cluster.create()
+    put_decoder(cluster)
+    api(cluster, "PUT", "rules/low", {"raise": "body.t < 10"})
+    store(cluster, "zero", [b""], stream="meter")
+    store(cluster, "lost", [protoc(cluster, "--encode=acme.Reading", "t: 50")], stream="meter")
+    client = Client(CallbackAPIVersion.VERSION2, "lost")
+    client.will_set("devices/lost/telemetry/meter", b"", 1)
+    host, port = cluster.file()["nodes"][0]["mqtt"].rsplit(":", 1)
+    client.connect(host, int(port))
+    eventually("the device connects", lambda: client.loop(0.1) is not None and client.is_connected())
+    connection = client.socket()
+    assert connection
+    connection.close()
+    eventually("the will is stored", lambda: len(api(cluster, "GET", "devices/lost/telemetry")["items"]) == 2)
+    assert "decoded" not in api(cluster, "GET", "devices/lost/telemetry")["items"][1]
+    assert list(alarms(cluster, "low")) == ["zero"]
+    assert [point["min"] for point in series(cluster, "lost", "body.t")["points"]] == [50]
+    assert sql(cluster, "SELECT device FROM telemetry WHERE t = 0") == [["zero"]]
 
 
 def formats(cluster: Stamp, _: Stamp) -> None:
@@ -144,4 +167,4 @@ def edge_rules(cloud: Stamp, edge: Stamp) -> None:
 
 
 if __name__ == "__main__":
-    run_scenario([formats, packs, edge_rules], sys.argv[1:])
+    run_scenario([formats, empty_will, packs, edge_rules], sys.argv[1:])

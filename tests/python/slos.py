@@ -64,12 +64,28 @@ def indicators(cluster: Stamp, _: Stamp) -> None:
 
     edited = cluster.scratch("edit.json", json.dumps(cluster.result("slo", "show", "ingest") | {"target": "99%"}))
     assert cluster.result("slo", "put", edited)["good"] == 4
-    assert put(cluster, "ingest", "ingest", threshold="1s")["good"] == 0
+    check_edits(cluster)
     cluster.run("tenant", "create", "acme")
     token = cluster.result("token", "create", "--name", "acme", "--role", "viewer", "--tenant", "acme")["token"]
     assert cluster.send("GET", "/api/v1/slos?all_tenants=true", token=token).body == {"items": []}
     assert cluster.send("PUT", "/api/v1/slos/x", {"indicator": "api", "target": 0.9}, token).status == 403
     assert "slo ingest" in cluster.run("audit", "list", "--output", "json")
+
+
+def check_edits(cluster: Stamp) -> None:
+    before = show(cluster, "stale")
+    respelled = put(cluster, "stale", "freshness", threshold="1ms", where="'pump'=id")
+    assert respelled["since"] == before["since"] and "warnings" not in respelled, respelled
+    before = show(cluster, "ingest")
+    changed = put(cluster, "ingest", "ingest", threshold="1h")
+    assert changed["good"] == 0 and "kept for 90 days" in changed["warnings"][0], changed
+    store(cluster, "pump", [5])
+    eventually("the new definition counts", lambda: show(cluster, "ingest")["good"])
+    report = cluster.result("slo", "show", "ingest", "--from", "-1d", "--time-zone", "Asia/Kolkata")
+    first, second = report["period"]["parts"]
+    assert first["good"] >= before["good"] and report["good"] == first["good"] + second["good"], report
+    assert (second["measures"], report["period"]["complete"]) == ("ingest within 1h", False)
+    assert cluster.send("GET", "/api/v1/slos/ingest?month=November").status == 400
 
 
 def outage(cluster: Stamp, _: Stamp) -> None:

@@ -196,7 +196,9 @@ PROBES = {
     "device CA": Probe(resources("ca"), ignored="recovery"),
     "device CA key": Probe(ca_key, writes=True),
     "models": Probe(resources(f"models/{MODEL}")),
-    "model settings": Probe(lambda cluster, _: [it["id"] for it in cluster.get("models") if it["enforcement"] == "report"]),
+    "model settings": Probe(
+        lambda cluster, _: [it["id"] for it in cluster.get("models") if it["enforcement"] == "report"]
+    ),
     "standing assignments": Probe(resources("model-assignments")),
     "decoders": Probe(resources("decoders")),
     "SLOs": Probe(lambda cluster, _: [[it["name"], it["indicator"], it["target"]] for it in cluster.get("slos")]),

@@ -9,6 +9,11 @@ fn decoded_values_agree_everywhere() {
 }
 
 #[test]
+fn an_empty_will_is_not_a_reading_of_zeros() {
+    run_script("HOLDFAST_PYTHON", "payloads.py", "empty_will");
+}
+
+#[test]
 fn senml_readings_keep_their_times() {
     run_script("HOLDFAST_PYTHON", "payloads.py", "packs");
 }
@@ -41,6 +46,11 @@ fn model_versions_are_immutable_and_hide_no_data() {
 #[test]
 fn writes_that_contradict_a_model_need_force() {
     run_script("HOLDFAST_PYTHON", "models.py", "writes");
+}
+
+#[test]
+fn a_draft_reports_and_a_standing_assignment_follows_devices() {
+    run_script("HOLDFAST_PYTHON", "models.py", "adoption");
 }
 
 #[test]

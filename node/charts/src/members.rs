@@ -156,7 +156,7 @@ async fn senml_units(client: TenantClient<'_>, view: &DeviceView) -> Result<BTre
         .await?;
     let decoders = client.backend.rules().schemas(client.tenant).decoders.clone();
     let payloads = page.rows.iter().filter_map(|row| {
-        let format = decoders.format_of(view.id.as_str(), &row.telemetry);
+        let format = decoders.format_of_stored(view.id.as_str(), &row.telemetry, row.will);
         format.decode(&row.telemetry, row.enqueued_at).ok()
     });
     let readings = payloads.flat_map(|payload| payload.readings);
