@@ -1,4 +1,4 @@
-"""Anomaly detection through failovers and a restore, `predict_linear`, and the scikit-learn recipe."""
+"""Anomaly detection through failovers and a restore, the choice of a detector, `predict_linear`, and the scikit-learn recipe."""
 
 import json
 import random
@@ -43,6 +43,27 @@ def failover(cluster: Stamp, restored: Stamp) -> None:
     assert backtest["alarms"] == len(devices) and "alarms per day" in restored.run("rule", "test", "odd")
 
 
+def routine(cluster: Stamp, _: Stamp) -> None:
+    cluster.create()
+    rule = {"raise": "anomaly(body.v)"}
+    assert api(cluster, "PUT", "rules/new", rule)["detector"] == "routine"
+    api(cluster, "PUT", "rules/old", rule | {"detector": "range"})
+    exported = cluster.run("rule", "show", "old")
+    for edit in ({}, {"mode": "off"}, {"severity": "critical"}):
+        assert api(cluster, "PUT", "rules/old", rule | edit)["detector"] == "range"
+    cluster.run("rule", "put", cluster.scratch("export.toml", exported), "--name", "copy")
+    assert api(cluster, "GET", "rules/copy")["detector"] == "range"
+    assert cluster.send("PUT", "/api/v1/rules/hot", {"raise": "body.v > 1", "detector": "range"}).status == 400
+
+    # A backlog without event times: a power-on glitch, five defrosts, and one that does not end.
+    levels = [85, *([-20] * 390 + [-8] * 10) * 5, *[-20] * 390, *[-8] * 100]
+    store(cluster, "freezer", [{"v": level + RANDOM.random()} for level in levels])
+    assert list(alarms(cluster, "new")) == ["freezer"]
+    assert len(api(cluster, "GET", "alarms?rule=new&state=cleared")["items"]) == 2
+    assert cluster.result("rule", "test", "new")["alarms"] == 3
+    assert api(cluster, "POST", "rules/unsaved/test", rule)["alarms"] == 3
+
+
 def prediction(cluster: Stamp, _: Stamp) -> None:
     cluster.create()
     rule = {"raise": "wear > 100", "let": {"wear": "predict_linear(body.v, '7d')"}, "time": "body.ts", "late": "0s"}
@@ -80,4 +101,4 @@ def recipe(cluster: Stamp, _: Stamp) -> None:
 
 
 if __name__ == "__main__":
-    run_scenario([failover, prediction, recipe], sys.argv[1:])
+    run_scenario([failover, routine, prediction, recipe], sys.argv[1:])

@@ -76,6 +76,11 @@ fn detectors_survive_failovers_and_a_restore() {
 }
 
 #[test]
+fn new_rules_learn_routine_and_stored_rules_keep_their_detector() {
+    run_script("HOLDFAST_PYTHON", "anomalies.py", "routine");
+}
+
+#[test]
 fn predict_linear_agrees_with_prometheus() {
     run_script("HOLDFAST_PYTHON", "anomalies.py", "prediction");
 }
