@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::io;
 
-use actors::device::{DeviceState, MessageQueueState};
+use actors::device::{DeviceState, MessageQueueState, TwinSection};
 use actors::id::DeviceKey;
 use actors::wire::codec;
 
@@ -53,7 +53,7 @@ pub fn remove_unusable(
     state.write(RowWriter::collect(space, |rows| {
         for key in keys_in(&*view, &space.devices(), |_| true)? {
             let device = keys::parse_device(&key);
-            match device.as_ref().map(|device| repair_queue(&*view, device, rows)) {
+            match device.as_ref().map(|device| repair_device(&*view, device, rows)) {
                 Some(Ok(())) => devices.extend(device),
                 Some(Err(error)) if !is_corruption(&error) => return Err(error),
                 _ => rows.delete(key),
@@ -77,14 +77,21 @@ pub fn remove_unusable(
     Ok(())
 }
 
-/// Empties the device's queue of messages if a part of it is lost. Upstream still has them.
+/// Removes the twin sections that an outdated core row does not know, because they would reappear once the versions are
+/// renumbered. Empties the device's queue of messages if a part of it is lost; upstream still has them.
 ///
 /// # Errors
 /// `InvalidData` if the device cannot be loaded for another reason.
-fn repair_queue(view: &dyn StateView, device: &DeviceKey, rows: &mut RowWriter<'_>) -> io::Result<()> {
+fn repair_device(view: &dyn StateView, device: &DeviceKey, rows: &mut RowWriter<'_>) -> io::Result<()> {
     let space = rows.space;
     let core = view.get(&space.device(device))?.unwrap_or_default();
-    if rows::decode_core(&core)?.0.messages.is_some() {
+    let (core, _) = rows::decode_core(&core)?;
+    for section in TwinSection::ALL {
+        if core.twin.section(section).version == 0 {
+            rows.delete(space.twin(device, section as u8));
+        }
+    }
+    if core.messages.is_some() {
         let is_stored = |row: u64| matches!(view.get(&space.message(device, row)), Ok(Some(_)));
         let is_complete = |head: MessageQueueState| {
             head.queue.iter().all(|it| is_stored(it.row)) && head.dead.iter().all(|it| is_stored(it.row))
@@ -168,5 +175,40 @@ fn keys_in(view: &dyn StateView, range: &KeyRange, is_selected: impl Fn(&[u8]) -
 fn deletion_of(keys: Vec<Vec<u8>>) -> StateBatch {
     StateBatch {
         ops: keys.into_iter().map(|key| StateOp::Delete { key }).collect(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use actors::id::{DeviceId, TenantId};
+
+    use super::super::SHARD;
+    use super::*;
+    use crate::storage::memory::MemoryState;
+
+    #[test]
+    fn a_twin_section_that_is_newer_than_its_device_is_removed() {
+        let space = KeySpace {
+            shard: SHARD,
+            generation: 0,
+        };
+        let device = DeviceKey::new(TenantId::DEFAULT, DeviceId::parse("pump").unwrap());
+        let mut core = DeviceState::default();
+        core.twin.section_mut(TwinSection::Tags).version = 1;
+        let sections = [TwinSection::Tags, TwinSection::Desired].map(|it| space.twin(&device, it as u8));
+        let state = MemoryState::new();
+        let batch = RowWriter::collect(space, |rows| {
+            rows.put(space.device(&device), rows::encode_core(&mut core, &Default::default()));
+            for key in &sections {
+                rows.put(key.clone(), b"{}".to_vec());
+            }
+            Ok(())
+        });
+        state.write(batch.unwrap()).unwrap();
+        remove_unusable(&state, &state, space, true).unwrap();
+        assert_eq!(
+            sections.map(|key| state.view().get(&key).unwrap().is_some()),
+            [true, false]
+        );
     }
 }
