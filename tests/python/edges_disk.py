@@ -323,11 +323,10 @@ def lost_state(cloud: Stamp, edge: Stamp) -> None:
     edge.down()
     edge.up()
     edge.down()
-    for table in (data(edge) / "state").glob("*.sst"):
-        content = table.read_bytes()
-        for part in (marker[start : start + 10] for marker in markers for start in range(0, 100, 10)):
-            content = content.replace(part.encode(), bytes(10))
-        table.write_bytes(content)
+    # Only the buffer keeps the space after the colon. The feed's copy can share a block with the devices.
+    for marker in (f'": "{marker}'.encode() for marker in markers):
+        (table,) = (it for it in (data(edge) / "state").glob("*.sst") if marker in it.read_bytes())
+        table.write_bytes(table.read_bytes().replace(marker, bytes(len(marker))))
     overwrite(largest(data(edge) / "log", "*"), 0, 10 * MIB)
     edge.up()
     site.plug()
