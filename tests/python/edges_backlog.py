@@ -5,6 +5,7 @@ import os
 import shutil
 import signal
 import sys
+import time
 from typing import Any
 
 from edge_site import NAME, Site
@@ -181,13 +182,16 @@ def parking(cloud: Stamp, edge: Stamp) -> None:
         site.add(name)
     site.unplug()
     site.store("disabled", [0])
+    # The boundary compares two clocks, which each round to a millisecond.
+    time.sleep(0.01)
     site.api("PATCH", "devices/disabled", {"status": "disabled"})
+    time.sleep(0.01)
     for name in ("deleted", "erased"):
         site.api("DELETE", f"devices/{name}")
     for name in ("disabled", "deleted", "erased", "other"):
         assert site.store(name, [1, 2, 3]) < 300
     await_synchronized(site)
-    assert (cloud.telemetry("disabled"), cloud.telemetry("other")) == ([0], [1, 2, 3])
+    assert (stored := (cloud.telemetry("disabled"), cloud.telemetry("other"))) == ([0], [1, 2, 3]), stored
     eventually("upstream shows them", lambda: site.status()["parked"] == 9)
     assert "3 of disabled, which is disabled" in site.run("edge", "status", NAME)
     assert cloud.result("edge", "replay", NAME)["parked"] == 9
