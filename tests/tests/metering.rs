@@ -34,6 +34,21 @@ fn each_indicator_counts_its_events() {
 }
 
 #[test]
+fn listeners_are_probed_and_refusals_count_for_their_tenant() {
+    run_script("HOLDFAST_PYTHON", "slo_counting.py", "listeners");
+}
+
+#[test]
+fn an_overdue_delivery_is_bad_once() {
+    run_script("HOLDFAST_PYTHON", "slo_counting.py", "deliveries");
+}
+
+#[test]
+fn the_ingest_slo_agrees_with_the_simulator_after_a_lost_quorum() {
+    run_script("HOLDFAST_PYTHON", "slo_counting.py", "lost_quorum");
+}
+
+#[test]
 fn an_outage_pages_pauses_jobs_and_skips_drills() {
     run_script("HOLDFAST_PYTHON", "slos.py", "outage");
 }
