@@ -3,7 +3,8 @@
 //! Such a device sends its backlog as soon as it has reconnected. The messages were due at even intervals between its
 //! last stored message and the first one that is on time again.
 
-use std::sync::{Arc, OnceLock};
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use actors::device::{Command, CommandResponse};
@@ -11,7 +12,7 @@ use actors::id::DeviceKey;
 use actors::ports::{CallResult, ReplyTo};
 use cluster::slo::{SliCounters, SloIndicator, RECOVERY_PERIOD};
 
-use super::port::DevicePort;
+use super::shared::GatewayContext;
 
 /// A message that arrives this long after the connection opened is taken to be on time.
 const BACKLOG_SECS_MAX: f32 = 3.0;
@@ -21,6 +22,30 @@ const FIRST_PAUSE_SECS_MAX: f32 = 1.0;
 /// The uncertainty of the times of a disruption.
 const TOLERANCE_SECS: f32 = 1.0;
 const MESSAGES_MAX: usize = 4_096;
+const REFUSED_DEVICES_MAX: usize = 16_384;
+
+/// When each device was first turned away. That dates the backlog of a device without a stored message.
+#[derive(Default)]
+pub struct RefusedDevices(Mutex<(HashMap<DeviceKey, Instant>, Option<Instant>)>);
+
+impl RefusedDevices {
+    pub(super) fn insert(&self, key: DeviceKey) {
+        let (devices, latest) = &mut *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if latest
+            .replace(Instant::now())
+            .is_some_and(|at| at.elapsed() > RECOVERY_PERIOD)
+        {
+            *devices = HashMap::new();
+        }
+        if devices.len() < REFUSED_DEVICES_MAX {
+            devices.entry(key).or_insert_with(Instant::now);
+        }
+    }
+
+    fn remove(&self, key: &DeviceKey) -> Option<Instant> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).0.remove(key)
+    }
+}
 
 pub(super) struct DeviceBacklog {
     connected_at: Instant,
@@ -39,7 +64,8 @@ struct BacklogMessage {
 
 impl DeviceBacklog {
     /// `None` unless the device may be returning from a disruption. Call it before the first publish is submitted.
-    pub(super) fn start(devices: &dyn DevicePort, key: &DeviceKey, slis: &SliCounters) -> Option<Box<Self>> {
+    pub(super) fn start(shared: &GatewayContext, key: &DeviceKey, slis: &SliCounters) -> Option<Box<Self>> {
+        let devices = &*shared.devices;
         let cluster = devices
             .ingest_slos()
             .filter(|_| slis.is_counting(SloIndicator::Ingest))?;
@@ -48,11 +74,14 @@ impl DeviceBacklog {
             return None;
         }
         let (silent_secs, now) = (Arc::new(OnceLock::new()), cluster.clock().now());
-        let result = silent_secs.clone();
+        let (result, refused_at) = (silent_secs.clone(), shared.refused.remove(key));
         let reply = ReplyTo::new(move |read: CallResult| {
             if let Ok(CommandResponse::Device(view)) = read.map(|reply| reply.answer) {
-                if let Some(at) = view.last_telemetry_at {
-                    result.get_or_init(|| now.0.saturating_sub(at.0) as f32 / 1000.0);
+                let silence = view
+                    .last_telemetry_at
+                    .map(|at| Duration::from_millis(now.0.saturating_sub(at.0)));
+                if let Some(silence) = silence.or(refused_at.map(|at| at.elapsed())) {
+                    result.get_or_init(|| silence.as_secs_f32());
                 }
             }
         });

@@ -123,7 +123,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         };
         let keep_alive = u64::from(admitted.keep_alive_secs);
         Self {
-            backlog: super::backlog::DeviceBacklog::start(&*shared.devices, &admitted.key, &admitted.slot.meter().slis),
+            backlog: super::backlog::DeviceBacklog::start(&shared, &admitted.key, &admitted.slot.meter().slis),
             downlinks: DownlinkQueue::new(&shared.limits, admitted.client_receive_maximum),
             methods: ConnectionMethodCalls::default(),
             messages: MessageDeliveryState::new(admitted.messages),

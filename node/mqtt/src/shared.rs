@@ -62,6 +62,7 @@ pub struct GatewayContext {
     /// Session closes that are not yet committed.
     pub closes: BoundedCounter,
     pub pacer: ConnectionPacer,
+    pub refused: super::backlog::RefusedDevices,
     stopping: OnceLock<ConnectionStop>,
 }
 
@@ -93,6 +94,7 @@ impl GatewayContext {
             rejecting: BoundedCounter::new(limits.busy_rejections_max),
             closes: BoundedCounter::new(limits.closes_max),
             pacer: ConnectionPacer::new(limits.connect_rate_min),
+            refused: Default::default(),
             stopping: OnceLock::new(),
             limits,
             policy,

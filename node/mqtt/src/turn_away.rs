@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use actors::id::TenantId;
+use actors::id::{DeviceKey, TenantId};
 use node_auth::identity::ConnectClaim;
 use node_base::client_address::ClientAddress;
 
@@ -98,5 +98,6 @@ pub(super) fn count_device(
     let tenants = shared.devices.tenants().borrow().clone();
     if let Ok(identity) = shared.authenticator.identify(&claim, &tenants) {
         count(shared, Some(identity.tenant), peer.socket());
+        shared.refused.insert(DeviceKey::new(identity.tenant, identity.device));
     }
 }
