@@ -18,12 +18,12 @@ use crate::{counted, duration_text, omission, time_text, ChartError};
 const SUMMARIZED_PATHS_MAX: usize = 16;
 const FIELDS_MAX: usize = 2_000;
 
-/// Also returns the devices that have values, but are not selected.
+/// Also returns the devices that have values but are not selected, if those are known.
 pub async fn build(
     source: &ChartSource<'_>,
     query: &ChartQuery,
     members: &ChartMembers,
-) -> Result<(ChartList, BTreeSet<String>), ChartError> {
+) -> Result<(ChartList, Option<BTreeSet<String>>), ChartError> {
     // A total needs a row for each device and bucket.
     let series = if query.is_total() {
         members.groups.len() * (query.fields.len().max(1) + 1)
@@ -37,6 +37,7 @@ pub async fn build(
         members,
         plan: ReadPlan::new(query, &buckets, source.coverage()),
         buckets,
+        has_skipped_others: false,
     };
     let (all, scanned) = builder.find_fields().await?;
     let page = query.page.start.min(all.len())..query.page.end.min(all.len());
@@ -92,7 +93,8 @@ pub async fn build(
     let streams = BTreeSet::from_iter(summaries.iter().flat_map(|summary| summary.streams.iter().copied()));
     list.streams = streams.into_iter().map(str::to_owned).collect();
     let others = summaries.iter().flat_map(|summary| &summary.others);
-    Ok((list, others.map(|id| (*id).to_owned()).collect()))
+    let others = others.map(|id| (*id).to_owned());
+    Ok((list, (!builder.has_skipped_others).then(|| others.collect())))
 }
 
 struct ChartBuilder<'a> {
@@ -101,6 +103,8 @@ struct ChartBuilder<'a> {
     members: &'a ChartMembers,
     buckets: ChartBuckets,
     plan: ReadPlan,
+    /// Set if the devices that are not selected had too many values to scan.
+    has_skipped_others: bool,
 }
 
 /// The paths of a scan by device, and its rows.
@@ -174,7 +178,16 @@ impl ChartBuilder<'_> {
             components: None,
         };
         let is_member = |row: &ScanRow| members.group(&row.key.device).is_some();
-        let rows = self.plan.choose_and_read(self.source, scan, is_member).await?;
+        let rows = match self.plan.choose_and_read(self.source, scan, is_member).await {
+            Err(ChartError::TooLarge) if !members.includes_all && !named.is_empty() => {
+                let keys = ScanKeys::Devices(&named);
+                self.has_skipped_others = true;
+                self.plan
+                    .choose_and_read(self.source, Scan { keys, ..scan }, is_member)
+                    .await?
+            }
+            rows => rows?,
+        };
         Ok((paths, rows))
     }
 

@@ -71,10 +71,10 @@ impl<'a> ChartService<'a> {
     async fn query_sql(self, query: &ChartQuery, members: &ChartMembers) -> Result<ChartList, ChartError> {
         let source = ChartSource::Sql(Box::new(SqlSource::open(self, query).await?));
         let (mut list, others) = chart::build(&source, query, members).await?;
-        let deleted = if others.is_empty() {
-            Some(0)
-        } else {
-            members::count_deleted(self.client, others).await?
+        let deleted = match others {
+            Some(others) if others.is_empty() => Some(0),
+            Some(others) => members::count_deleted(self.client, others).await?,
+            None => None,
         };
         if deleted != Some(0) {
             let devices = deleted.map_or("deleted devices".to_owned(), |it| counted(it as u64, "deleted device"));

@@ -65,7 +65,6 @@ impl TelemetryColumns {
         Some(PathSql { number, text })
     }
 
-    /// `None` if no message has a component.
     pub fn component_sql(&self) -> Option<String> {
         let column = self.schema.component_column();
         let mut sources = Vec::from_iter(column.map(|column| format!("t.{}", quoted_name(&column.name))));

@@ -46,7 +46,7 @@ impl<'a> SqlSource<'a> {
             tenant,
             query,
             columns: TelemetryColumns {
-                schema: snapshot.schema().clone(),
+                schema: snapshot.query_schema(snapshot.schema().clone()),
                 has_old_rows: service.client.backend.level() < Level::STABLE_FIELDS || snapshot.undecoded_rows() > 0,
             },
             omissions: history_omissions(&snapshot, &coverage),
