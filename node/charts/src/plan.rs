@@ -14,7 +14,7 @@ use crate::ChartError;
 /// Below this many archived values in the range, reading the messages is fast anyway.
 const FEW_VALUES: u64 = 2_000_000;
 /// About how many values of messages are read in the time of one rollup row.
-const ROLLUP_ROW_COST: u64 = 12;
+const ROLLUP_ROW_COST: u64 = 35;
 /// Beyond this many values, a chart takes rollups even if their buckets do not fit its own.
 const TOO_MANY_VALUES: u64 = 2_000_000_000;
 
