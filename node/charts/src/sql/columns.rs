@@ -69,7 +69,10 @@ impl TelemetryColumns {
         let column = self.schema.component_column();
         let mut sources = Vec::from_iter(column.map(|column| format!("t.{}", quoted_name(&column.name))));
         if self.has_old_rows {
-            sources.extend(["$.sub", "dt-subject"].map(|name| format!("json_get(t.properties, '\"{name}\"')")));
+            // Both names contain "sub", and searching a text is much faster than parsing it.
+            let [mqtt, amqp] = ["$.sub", "dt-subject"].map(|name| format!("json_get(t.properties, '\"{name}\"')"));
+            let may_have = "CAST(t.properties AS text) LIKE '%sub%'";
+            sources.push(format!("CASE WHEN {may_have} THEN coalesce({mqtt}, {amqp}) END"));
         }
         coalesce(&sources)
     }
