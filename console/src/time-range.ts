@@ -20,6 +20,12 @@ function instant(text: string, now: number): number {
   return /^\d{4}-.+T.+(Z|[+-]\d\d:\d\d)$/.test(text) ? Date.parse(text) : NaN;
 }
 
+/** The IANA name of the browser's zone, in which the console shows times and starts days. */
+export function timeZone(): string {
+  const name = Intl.DateTimeFormat().resolvedOptions().timeZone;
+  return name && name !== 'Etc/Unknown' ? name : 'UTC';
+}
+
 /** Start and end as Unix time in milliseconds. */
 export const bounds = ({ from, to }: TimeRange, now = Date.now()): [number, number] => [instant(from, now), to ? instant(to, now) : now];
 

@@ -111,6 +111,32 @@ async function savedDashboard(page) {
   await page.getByText('there is no dashboard').waitFor();
 }
 
+// Filters reach forms and SQL, a total has each device once, and a large result loses lines instead of its end.
+async function filtersAndLimits(page) {
+  const many = "SELECT now() - m * interval '1 minute' AS time, 'l' || n AS metric, CASE WHEN m < 5 THEN n ELSE 0 END FROM generate_series(1, 100) a(n), generate_series(0, 99) b(m) ORDER BY 1;";
+  const panels = [
+    { title: 'many', type: 'time_series', query: many },
+    { title: 'highest', type: 'single_value', query: 'WITH own AS (SELECT t FROM telemetry) SELECT max(t) FROM own' },
+    // As an earlier release saved it.
+    { title: 'old', type: 'single_value', query: 'SELECT min(t."t") FROM telemetry t', form: { model: '', field: 't."t"', aggregate: 'min', group: '', latitude: '', longitude: '' } },
+  ];
+  await api('PUT', 'dashboards/totals', { title: 'Totals', panels });
+  await go(page, 'dashboards/totals', 'Totals');
+  await click(page, 'Add panel');
+  await page.getByLabel('Title').fill('total');
+  for (const [name, value] of Object.entries({ Type: 'single_value', Model: MODEL, Field: FIELD, Aggregate: 'Sum' })) await choose(dialog(page), name, value);
+  await click(page, 'Save');
+  const shows = (values) => Promise.all(Object.entries(values).map(([title, value]) => region(page, title).getByText(value, { exact: true }).waitFor()));
+  await shows({ total: '120', highest: '999', old: '10', many: 'Only the 16 of 100 lines with the highest values are shown.' });
+  await region(page, 'many').getByRole('button', { name: 'l100 100' }).waitFor();
+  await choose(page, 'Filter', 'tags.site');
+  await choose(page, 'tags.site', MARKUP);
+  await shows({ total: '70', highest: '70', old: '70' });
+  await go(page, `dashboards/model/${MODEL}?tags.site=north&by=none`, 'Pump');
+  await page.getByRole('button', { name: 'average 20 °C' }).waitFor();
+  await page.getByText('2 positions').waitFor();
+}
+
 // Devices send a component's fields either nested, or flat with its name in a property.
 async function components(page) {
   const model = { '@context': 'dtmi:dtdl:context;2', '@id': 'dtmi:acme:Rig;1', '@type': 'Interface' };
@@ -271,6 +297,6 @@ const asOwner = (...steps) => async () => {
 };
 
 run({
-  dashboards: asOwner(fleetDashboard, savedDashboard, components, sqlDownload),
+  dashboards: asOwner(fleetDashboard, filtersAndLimits, savedDashboard, components, sqlDownload),
   tasks: asOwner(deviceList, auditLog, alarms, operations, loadTest, readOnly),
 });

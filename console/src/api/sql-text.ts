@@ -1,7 +1,7 @@
 /** Quoting for generated SQL, and the time macros, which are those of Grafana. */
 
 import type { TimeRange } from '../time-range';
-import { bounds, durationOf } from '../time-range';
+import { bounds, durationOf, timeZone } from '../time-range';
 
 const POINTS_MAX = 200;
 const STEPS_SECS = [1, 5, 10, 30, 60, 300, 600, 1_800, 3_600, 10_800, 21_600, 43_200, 86_400];
@@ -11,7 +11,7 @@ export const sqlString = (text: string) => `'${text.replaceAll("'", "''")}'`;
 export const sqlName = (name: string) => `"${name.replaceAll('"', '""')}"`;
 
 /** The width of a time bucket. */
-export function stepSecs(range: TimeRange): number {
+function stepSecs(range: TimeRange): number {
   const least = durationOf(range) / 1000 / POINTS_MAX;
   return STEPS_SECS.find((step) => step >= least) ?? Math.ceil(least / 86_400) * 86_400;
 }
@@ -27,7 +27,8 @@ export function expandMacros(query: string, range: TimeRange): string {
     if (name === 'timeFrom' || name === 'timeTo') return name === 'timeFrom' ? from : to;
     const [, column, width] = /^(.+),\s*'?(\$__interval|\d+[smhd])'?\s*$/s.exec(list ?? '') ?? [];
     if (name !== 'timeGroup' || !column || !width) return match;
-    return `date_bin('${width === '$__interval' ? stepSecs(range) : durationOf({ from: `-${width}`, to: '' }) / 1000} seconds', ${column})`;
+    const secs = width === '$__interval' ? stepSecs(range) : durationOf({ from: `-${width}`, to: '' }) / 1000;
+    return secs % 86_400 === 0 ? `time_bucket('${secs / 86_400} days', ${column}, ${sqlString(timeZone())})` : `date_bin('${secs} seconds', ${column})`;
   });
 }
 

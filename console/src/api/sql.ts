@@ -15,14 +15,14 @@ export interface SqlPreview extends SqlResult {
 export const sqlRequest = (query: string): ApiRequest => ({ method: 'POST', path: '/api/v1/sql', body: { query } });
 
 /** Throws if the query fails, also after its first rows. */
-export async function runQuery(query: string, signal: AbortSignal): Promise<SqlPreview> {
+export async function runQuery(query: string, signal: AbortSignal, rowsMax = PREVIEW_LIMITS.rows): Promise<SqlPreview> {
   let result: SqlResult | undefined;
   let characters = 0;
   for await (const line of lines(await send(sqlRequest(query), signal))) {
     if (!result) result = JSON.parse(`${line}]}`) as SqlResult;
     else if (line === ']}') return { ...result, isTruncated: false };
     else if (line.startsWith('{')) throw new Error((JSON.parse(line) as { error: string }).error);
-    else if (result.rows.length === PREVIEW_LIMITS.rows || characters > PREVIEW_LIMITS.characters) return { ...result, isTruncated: true };
+    else if (result.rows.length === rowsMax || characters > PREVIEW_LIMITS.characters) return { ...result, isTruncated: true };
     else result.rows.push(parseDocument(line.replace(/^,/, '')) as Json[]);
     characters += line.length;
   }

@@ -7,6 +7,7 @@ import type { KeyboardEvent, ReactNode } from 'react';
 import { useEffect, useId, useRef, useState, useSyncExternalStore } from 'react';
 import UPlot from 'uplot';
 
+import type { ChartList } from '../api/types';
 import { clock, dateTime, number, precise } from '../format';
 import { IconButton, Placeholder } from './basics';
 import type { Line, PlotData } from './plot';
@@ -17,7 +18,9 @@ interface Props extends PlotData {
   unit: string;
   /** Shown if there are no values. */
   empty?: string;
-  /** Rendered below the chart. */
+  /** Rendered below the chart, also if it is empty. */
+  notes?: ReactNode;
+  /** Rendered below a chart that has values. */
   children?: ReactNode;
 }
 
@@ -43,8 +46,13 @@ export const Chart = (props: Props) =>
         <strong>{props.title}</strong>
       </figcaption>
       <Placeholder>{props.empty ?? NO_DATA}</Placeholder>
+      {props.notes}
     </figure>
   );
+
+/** What a chart query left out of one field, or without `field`, of all its charts. */
+export const Omissions = ({ list, field }: { list: Pick<ChartList, 'omissions'> | undefined; field?: string }) =>
+  list?.omissions.filter((omission) => (omission.field ?? undefined) === field).map(({ message }) => <p key={message} className="omission">{message}</p>);
 
 /** Uses more digits for values that differ little, such as a latitude. */
 function legendFormat(lines: Line[]): (value: number) => string {
@@ -55,7 +63,7 @@ function legendFormat(lines: Line[]): (value: number) => string {
 }
 
 function Plot(props: Props) {
-  const { title, unit, at, lines, fitToData, threshold, children } = props;
+  const { title, unit, at, lines, fitToData, threshold, notes, children } = props;
   const container = useRef<HTMLDivElement>(null);
   const plot = useRef<UPlot | null>(null);
   const id = useId();
@@ -128,6 +136,7 @@ function Plot(props: Props) {
           </button>
         ))}
       </div>
+      {notes}
       {children}
     </figure>
   );

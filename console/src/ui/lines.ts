@@ -1,6 +1,6 @@
 /** Aligns the points of several series on one time axis. */
 
-import type { SeriesList } from '../api/types';
+import type { ChartView, SeriesList } from '../api/types';
 import type { PlotData } from './plot';
 
 export interface Point {
@@ -39,3 +39,7 @@ function withGaps(points: Point[]): Map<number, Point | null> {
 
 export const seriesPoints = ({ points }: SeriesList['series'][number], label: string): Point[] =>
   points.map(({ at, avg, min, max }) => ({ label, at: Date.parse(at), value: avg, low: min, high: max }));
+
+/** The lines of a chart query. A line without a label gets `name`. The band spans the minimum and maximum readings. */
+export const chartLines = ({ lines }: ChartView, name = 'average', hasBand = true) =>
+  toLines(lines.flatMap(({ label, points }) => points.map(({ at, value, min, max }) => ({ label: label || name, at: Date.parse(at), value, ...(hasBand && { low: min, high: max }) }))));

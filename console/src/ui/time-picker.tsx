@@ -6,7 +6,7 @@ import { useState } from 'react';
 import { refreshAll } from '../api/hooks';
 import { dateTime, span } from '../format';
 import type { TimeRange } from '../time-range';
-import { bounds, isValid, setTimeRange, zoomTo } from '../time-range';
+import { bounds, isValid, setTimeRange, timeZone, zoomTo } from '../time-range';
 import { Field, FormDialog, formValue, IconButton } from './basics';
 
 const PRESETS = new Map([
@@ -59,7 +59,7 @@ export function TimePicker({ range }: { range: TimeRange }) {
               <input name={name} type="datetime-local" step={1} required defaultValue={dateTime(custom[at] ?? 0).replace(' ', 'T')} />
             </Field>
           ))}
-          <small>Time zone: {Intl.DateTimeFormat().resolvedOptions().timeZone}. You can also drag across a chart to zoom in.</small>
+          <small>Time zone: {timeZone()}. You can also drag across a chart to zoom in.</small>
         </FormDialog>
       )}
     </div>

@@ -9,7 +9,7 @@ import { to } from '../../route';
 import { usePermissions } from '../../session';
 import { DialogButton, Panel, Placeholder, View } from '../../ui/basics';
 import { emptyText } from '../../ui/table';
-import { NO_MODEL } from './fleet-schema';
+import { NO_MODEL } from './fleet-twins';
 import { DASHBOARDS, NewDashboard } from './store';
 
 export function Dashboards() {

@@ -2,19 +2,23 @@
 
 import { useState } from 'react';
 
-import { usePoll, useQuery } from '../../api/hooks';
+import { useCharts } from '../../api/charts';
+import { useAction, useQuery } from '../../api/hooks';
 import type { DashboardPanel, Models, PanelForm } from '../../api/types';
 import type { TimeRange } from '../../time-range';
 import { ErrorMessage, Field, FormDialog, formValue, Select } from '../../ui/basics';
 import { SqlEditor } from '../sql/editor';
 import { PANEL_TYPES } from '../sql/result';
-import { loadFleetSchema } from './fleet-schema';
+import { ANY_MODEL, NO_MODEL, useTwinPaths } from './fleet-twins';
+import { AGGREGATES, EMPTY_FORM, formOf, formPanel, isComplete, resolveForm, withoutSignature } from './form';
 import { PanelView } from './panel';
-import { AGGREGATES, formQuery, twinValue } from './queries';
 import { TitleField } from './store';
 
-const EMPTY_FORM: PanelForm = { model: '', field: '', aggregate: 'avg', group: '', latitude: '', longitude: '' };
-const NEW_PANEL: DashboardPanel = { title: '', type: 'time_series', query: '', form: EMPTY_FORM };
+const NEW_PANEL: DashboardPanel = { title: '', type: 'time_series', query: '' };
+const HINTS: Record<string, string> = {
+  sum: 'Adds up the latest value of each device in the time range.',
+  last: 'Averages the latest value of each device in the time range.',
+};
 const WIDTHS = [['', 'Automatic'], ['3', 'Quarter'], ['4', 'Third'], ['6', 'Half'], ['8', 'Two thirds'], ['12', 'Full']] as const;
 
 interface Props {
@@ -26,21 +30,24 @@ interface Props {
 
 export function PanelEditor({ panel: initial = NEW_PANEL, range, save, close }: Props) {
   const [draft, setDraft] = useState(initial);
-  const [form, setForm] = useState(initial.form ?? EMPTY_FORM);
-  // A query that was edited in a file no longer matches its form.
-  const [isForm, setIsForm] = useState(formQuery(initial.type, form) === initial.query);
+  const [form, setForm] = useState(formOf(initial) ?? EMPTY_FORM);
+  const [isForm, setIsForm] = useState(initial === NEW_PANEL || formOf(initial) !== undefined);
   const [previewed, setPreviewed] = useState(initial.query);
-  const change = (changes: Partial<DashboardPanel>) => setDraft({ ...draft, ...changes });
-  const query = isForm ? formQuery(draft.type, form) : draft.query;
-  const editSql = () => {
-    change({ query: query || draft.query });
-    setPreviewed(query);
+  const change = (changes: Partial<DashboardPanel>) => setDraft((current) => ({ ...current, ...changes }));
+  const { query } = draft;
+  const hasFields = isComplete(draft.type, form);
+  const editSql = useAction(async () => {
+    const text = withoutSignature(isForm && hasFields ? (await resolveForm(draft, form)).query : query);
+    change({ query: text });
+    setPreviewed(text);
     setIsForm(false);
-  };
+  });
   const submit = async (data: FormData) => {
-    if (!query.trim()) throw new Error(isForm ? 'Select the fields to show.' : 'Enter a query.');
-    await save({ ...draft, title: formValue(data, 'title'), query, form: isForm ? form : undefined });
+    if (isForm ? !hasFields : !query.trim()) throw new Error(isForm ? 'Select the fields to show.' : 'Enter a query.');
+    const panel = { ...draft, title: formValue(data, 'title'), form: undefined };
+    await save(isForm ? await resolveForm(panel, form) : panel);
   };
+  const preview = { ...draft, title: 'Preview', query: previewed, form: undefined };
   return (
     <FormDialog title={initial === NEW_PANEL ? 'Add panel' : 'Edit panel'} submitLabel="Save" close={close} action={submit}>
       <div className="form-grid">
@@ -53,10 +60,11 @@ export function PanelEditor({ panel: initial = NEW_PANEL, range, save, close }: 
       </div>
       <p className="segments">
         <button type="button" aria-pressed={isForm} onClick={() => setIsForm(true)}>Form</button>
-        <button type="button" aria-pressed={!isForm} onClick={editSql}>SQL</button>
+        <button type="button" aria-pressed={!isForm} onClick={() => void editSql.run()}>SQL</button>
       </p>
+      <ErrorMessage problem={editSql.problem} />
       {isForm ? (
-        <QueryForm type={draft.type} form={form} setForm={setForm} />
+        <QueryForm type={draft.type} form={form} range={range} setForm={setForm} />
       ) : (
         <>
           <SqlEditor text={query} setText={(query) => change({ query })} run={() => setPreviewed(query)} />
@@ -66,27 +74,38 @@ export function PanelEditor({ panel: initial = NEW_PANEL, range, save, close }: 
           </p>
         </>
       )}
-      {(isForm ? query : previewed) && <PanelView panel={{ ...draft, title: 'Preview', query: isForm ? query : previewed }} range={range} />}
+      {(isForm ? hasFields : previewed) && <PanelView panel={isForm ? formPanel(preview, form, []) : preview} range={range} />}
     </FormDialog>
   );
 }
 
-function QueryForm({ type, form, setForm }: { type: DashboardPanel['type']; form: PanelForm; setForm: (form: PanelForm) => void }) {
-  const { body: schema, problem, isLoading } = usePoll(form.model, loadFleetSchema);
+type Option = readonly [value: string, label: string];
+
+function QueryForm({ type, form, range, setForm }: { type: DashboardPanel['type']; form: PanelForm; range: TimeRange; setForm: (form: PanelForm) => void }) {
+  const { body, problem, isLoading } = useCharts({ model: form.model || undefined, limit: 0 }, range, 300_000);
+  const twins = useTwinPaths(form.model);
   const models = useQuery<Models>({ path: '/api/v1/models' }).body?.items ?? [];
-  const fields = schema?.fields.map(({ sql, title, unit }) => [sql, unit ? `${title} (${unit})` : title] as const) ?? [];
-  const twin = schema?.twinPaths.map((path) => [twinValue(path), path] as const) ?? [];
-  const select = (key: keyof PanelForm, label: string, options: readonly (readonly [string, string])[]) => <Select label={label} value={form[key]} options={options} set={(value) => setForm({ ...(key === 'model' ? EMPTY_FORM : form), [key]: value })} />;
-  const prompt = ['', isLoading ? 'Loading …' : 'Select …'] as const;
-  const coordinates = [prompt, ...fields, ...twin.map(([sql, path]) => [`TRY_CAST(${sql} AS double)`, path] as const)];
+  const fields = body?.fields.map(({ path, title, unit }): Option => [path, unit ? `${title} (${unit})` : title]) ?? [];
+  const twin = twins.paths.map((path): Option => [path, path]);
+  const select = (key: keyof PanelForm, label: string, options: readonly Option[]) => {
+    // The devices may not have sent a saved field in this range.
+    const saved: Option[] = options.some(([value]) => value === form[key]) ? [] : [[form[key], form[key]]];
+    return <Select label={label} value={form[key]} options={[...options, ...saved]} set={(value) => setForm({ ...(key === 'model' ? EMPTY_FORM : form), [key]: value })} />;
+  };
+  const prompt: Option = ['', isLoading ? 'Loading …' : 'Select …'];
+  // Both coordinates come from telemetry, or both from the twin.
+  const longitudes = form.latitude === '' ? [...fields, ...twin] : form.latitude.startsWith('body') ? fields : twin;
   return (
-    <div className="form-grid">
-      {select('model', 'Model', [['', 'All devices'], ...models.map(({ id, display_name }) => [id, display_name ? `${display_name} (${id})` : id] as const)])}
-      {type === 'map' ? select('latitude', 'Latitude', coordinates) : select('field', 'Field', [prompt, ...fields])}
-      {type === 'map' ? select('longitude', 'Longitude', coordinates) : select('aggregate', 'Aggregate', AGGREGATES)}
-      {type === 'time_series' && select('group', 'Group by', [['', 'None'], ['t.device', 'device'], ...twin])}
-      {type === 'table' && select('group', 'Group by', [['', 'device'], ...twin])}
-      <ErrorMessage problem={problem} />
-    </div>
+    <>
+      <div className="form-grid">
+        {select('model', 'Model', [[ANY_MODEL, 'All devices'], ...models.map(({ id, display_name }): Option => [id, display_name ? `${display_name} (${id})` : id]), [NO_MODEL, 'Devices without one']])}
+        {type === 'map' ? select('latitude', 'Latitude', [prompt, ...fields, ...twin]) : select('field', 'Field', [prompt, ...fields])}
+        {type === 'map' ? select('longitude', 'Longitude', [prompt, ...longitudes]) : select('aggregate', 'Aggregate', AGGREGATES)}
+        {type === 'time_series' && select('group', 'Group by', [['', 'None'], ['device', 'device'], ...twin])}
+        {type === 'table' && select('group', 'Group by', [['', 'device'], ...twin])}
+      </div>
+      {type !== 'map' && HINTS[form.aggregate] && <p><small>{HINTS[form.aggregate]}</small></p>}
+      <ErrorMessage problem={problem ?? twins.problem} />
+    </>
   );
 }

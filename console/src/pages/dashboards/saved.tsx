@@ -13,9 +13,11 @@ import { useTimeRange } from '../../time-range';
 import { Action, Dialog, DialogButton, FormDialog, formValue, IconButton, Placeholder, Secrets, View } from '../../ui/basics';
 import { emptyText } from '../../ui/table';
 import { TimePicker } from '../../ui/time-picker';
+import { ANY_MODEL, useTwinPaths } from './fleet-twins';
 import { PanelView } from './panel';
 import { PanelEditor } from './panel-editor';
 import { dashboardPath, saveDashboard, TitleField } from './store';
+import { TagFilters } from './tag-filter';
 
 export function SavedDashboard({ name }: { name: string }) {
   const canWrite = usePermissions()('twins:write');
@@ -23,6 +25,7 @@ export function SavedDashboard({ name }: { name: string }) {
   const path = dashboardPath(name);
   const dashboard = useQuery<Dashboard>({ path }, 30_000);
   const { title = name, panels = [] } = dashboard.body ?? {};
+  const { tags } = useTwinPaths(ANY_MODEL);
   const [isEditing, setEditing] = useState(false);
   const [edited, setEdited] = useState<DashboardPanel>();
   const save = (changes: Partial<DashboardSpec>) => saveDashboard(name, { title, panels, ...changes }, dashboard.etag).finally(dashboard.refresh);
@@ -35,6 +38,7 @@ export function SavedDashboard({ name }: { name: string }) {
   };
   const tools = dashboard.body && (
     <>
+      <TagFilters model={ANY_MODEL} tags={tags} />
       <TimePicker range={range} />
       <DialogButton label={<><Share2 /> Share</>}>{(close) => <ShareDialog name={name} close={close} />}</DialogButton>
       {canWrite && <button type="button" aria-pressed={isEditing} onClick={() => setEditing(!isEditing)}><Pencil /> Edit</button>}
@@ -80,7 +84,7 @@ function ShareDialog({ name, close }: { name: string; close: () => void }) {
   const save = async (suffix: string, file: string) => download(file, [JSON.stringify((await request({ path: dashboardPath(name) + suffix })).body, null, 2)]);
   return (
     <Dialog title="Share" close={close}>
-      <Secrets secrets={[['Link for the users of this tenant, with the time range', link]]} />
+      <Secrets secrets={[['Link for the users of this tenant, with the time range and the filters', link]]} />
       <footer>
         <Action action={() => save('/grafana', `${name}.grafana.json`)}>Export for Grafana</Action>
         <Action action={() => save('', `${name}.json`)}>Download definition</Action>

@@ -18,7 +18,7 @@ export const PANEL_TYPES = [
   ['map', 'Map'],
 ] as const;
 
-const LINES_MAX = 16;
+export const LINES_MAX = 16;
 const BARS_MAX = 30;
 
 const isNumericType = (type: string) => /^(int\d|float\d|numeric)$/.test(type);
@@ -54,7 +54,7 @@ export function QueryResultView(props: Props) {
   );
 }
 
-export const Notices = ({ result }: { result: SqlPreview | undefined }) =>
+const Notices = ({ result }: { result: SqlPreview | undefined }) =>
   result?.notices.map((notice) => (
     <p key={notice}>
       <small>Notice: <Code text={notice} /></small>
@@ -64,16 +64,22 @@ export const Notices = ({ result }: { result: SqlPreview | undefined }) =>
 const columnsOf = ({ columns }: SqlPreview) => columns.map((column, at) => ({ ...column, at }));
 
 /** Text columns name the lines. Beside one other number, `min` and `max` are its band. */
-function TimeSeries({ result, panel: { title, unit }, range }: Props) {
+export function seriesColumns(result: SqlPreview) {
   const columns = columnsOf(result);
   const time = columns.find(({ type }) => isTimeType(type));
   const numbers = columns.filter(({ type }) => isNumericType(type));
   const labels = columns.filter(({ type }) => !isNumericType(type) && !isTimeType(type));
   const labelOf = (row: Json[]) => labels.map(({ at }) => short(row[at])).join(', ');
   const [first] = numbers;
-  if (!first) return <Placeholder>A chart needs a numeric column.</Placeholder>;
   // A time after the numbers is an aggregate, such as the latest message.
-  if (!time || (time.at > first.at && labels.length > 0 && new Set(result.rows.map(labelOf)).size === result.rows.length)) {
+  const isAggregate = time && first && time.at > first.at && labels.length > 0 && new Set(result.rows.map(labelOf)).size === result.rows.length;
+  return { time: isAggregate ? undefined : time, first, numbers, labels, labelOf };
+}
+
+function TimeSeries({ result, panel: { title, unit }, range }: Props) {
+  const { time, first, numbers, labels, labelOf } = seriesColumns(result);
+  if (!first) return <Placeholder>A chart needs a numeric column.</Placeholder>;
+  if (!time) {
     return <Bars name={first.name} bars={result.rows.map((row) => ({ label: labelOf(row), value: asNumber(row[first.at]) }))} />;
   }
   const [low, high] = ['min', 'max'].map((bound) => numbers.find(({ name }) => name === bound));
@@ -87,11 +93,11 @@ function TimeSeries({ result, panel: { title, unit }, range }: Props) {
       ...(hasBand && { low: asNumber(row[low.at]), high: asNumber(row[high.at]) }),
     })),
   ).filter(({ value }) => Number.isFinite(value));
-  const names = [...new Set(points.map(({ label }) => label))].sort();
+  const names = [...new Set(points.toSorted((a, b) => b.value - a.value).map(({ label }) => label))];
   const shown = new Set(names.slice(0, LINES_MAX));
   return (
     <Chart title={title} unit={unit ?? ''} fitToData range={range} {...toLines(points.filter(({ label }) => shown.has(label)))}>
-      {names.length > LINES_MAX && <p className="notice">Only {LINES_MAX} of {count(names.length)} lines are shown.</p>}
+      {names.length > LINES_MAX && <p className="omission">Only the {LINES_MAX} of {count(names.length)} lines with the highest values are shown.</p>}
       {new Set(points.map(({ label, at }) => `${at} ${label}`)).size < points.length && <p className="notice">Of rows with the same time, only one is drawn. Aggregate them, or select a text column that distinguishes them.</p>}
     </Chart>
   );
