@@ -13,6 +13,7 @@ mod chaos_leases;
 mod chaos_probes;
 mod chaos_schedule;
 mod chaos_soak;
+mod charts;
 mod client_alarms;
 mod client_amqp;
 mod client_attacks;

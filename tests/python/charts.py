@@ -1,0 +1,139 @@
+"""Charts agree with an independent computation, whether the readings are in shards, in the archive or in rollups."""
+
+import shutil
+import sys
+from collections import defaultdict
+from collections.abc import Iterable
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Any
+from zoneinfo import ZoneInfo
+
+from stamp_cluster import Stamp, run_scenario
+from telemetry_steps import api, sql, store
+
+Reading = tuple[str, datetime, float]
+MIDNIGHT = datetime.now(UTC).replace(hour=0, minute=0, second=0, microsecond=0)
+
+
+def charts(cluster: Stamp, **request: object) -> Any:
+    return api(cluster, "POST", "charts", request)
+
+
+def values(result: Any) -> dict[str, float]:
+    return {f"{it['field']['title']}/{line['label']}": line["value"] for it in result["charts"] for line in it["lines"]}
+
+
+def kinds(result: Any) -> list[str]:
+    return sorted(it["kind"] for it in result["omissions"])
+
+
+def send(cluster: Stamp, device: str, readings: Iterable[Reading]) -> None:
+    items = [{"body": {"t": t}, "device_time": at.isoformat()} for it, at, t in readings if it == device]
+    api(cluster, "POST", f"devices/{device}/telemetry/batch", items)
+
+
+def expected_days(readings: Iterable[Reading], zone: str) -> Any:
+    days = defaultdict(list)
+    for _, at, value in readings:
+        days[at.astimezone(ZoneInfo(zone)).replace(hour=0, minute=0)].append(value)
+    return [(day.timestamp(), len(it), sum(it), max(it)) for day, it in sorted(days.items())]
+
+
+def days(cluster: Stamp, zone: str) -> tuple[Any, list[str]]:
+    result = charts(cluster, step="1d", time_zone=zone, aggregate="sum_all", **{"from": "-60d"})
+    points = result["charts"][0]["lines"][0]["points"]
+    found = [(datetime.fromisoformat(it["at"]).timestamp(), it["count"], it["value"], it["max"]) for it in points]
+    return found, kinds(result)
+
+
+def fields(cluster: Stamp, _: Stamp) -> None:
+    cluster.create(shards=2)
+    temperature = {"@type": "Telemetry", "name": "t", "schema": "double"}
+    motor = {"@id": "dtmi:acme:Motor;1", "@type": "Interface", "contents": [temperature | {"displayName": "Motor"}]}
+    contents = [temperature | {"displayName": "Air"}, {"@type": "Component", "name": "motor", "schema": motor}]
+    room = "dtmi:acme:Room;1"
+    model = {"@context": "dtmi:dtdl:context;2", "@id": room, "@type": "Interface", "contents": contents}
+    api(cluster, "PUT", f"models/{room}", model)
+    store(cluster, "a", [{"t": 2, "motor": {"t": 80}, "on": True, "samples": [7]}, {"t": "n/a"}, {"t": " 4"}])
+    store(cluster, "b", [{"t": 9}], stream="door")
+    store(cluster, "gone", [{"t": 1000}])
+    api(cluster, "PATCH", "devices/a/twin", {"tags": {"site": "it's"}})
+    api(cluster, "POST", f"models/{room}/assign", {"where": "id IN ('a', 'b', 'gone')"})
+    api(cluster, "POST", "archive/flush")
+    # The archive has no column for components yet.
+    store(cluster, "a", [{"t": 90}], properties={"$.sub": "motor"})
+    pack = [{"n": f"urn:dev:{n}:rh", "u": "%RH", "v": n} for n in (1, 3)]
+    store(cluster, "senml", [pack], content_type="application/senml+json")
+    store(cluster, "b", [{"t": 5}])
+    api(cluster, "DELETE", "devices/gone")
+    for _step in range(2):
+        fleet = charts(cluster, model=room)
+        assert values(fleet) == {"Air/": 5, "Motor/": 85}, fleet
+        assert kinds(fleet) == ["combined", "deleted_devices", "not_numbers"], fleet
+        assert [it["value"] for it in fleet["charts"][0]["highest"]] == [9, 4]
+        for chart in fleet["charts"]:
+            line, value = chart["lines"][0], chart["field"]["sql"]
+            assert sum(it["avg"] * it["count"] for it in line["points"]) in (20, 170), line
+            assert sql(cluster, f"SELECT avg({value}) FROM telemetry t WHERE device <> 'gone'") == [[line["value"]]]
+        assert values(charts(cluster, model=room, limit=1, group_by="tags.site")) == {"Air/it's": 3, "Air/(not set)": 7}
+        assert values(charts(cluster, model=room, stream="door")) == {"Air/": 9}
+        assert values(charts(cluster, model=room, aggregate="sum", points=0)) == {"Air/": 9, "Motor/": 90}
+        assert values(charts(cluster, where="tags.site = 'it''s'", fields=["body.samples[0]"])) == {"samples[0]/": 7}
+        assert values(charts(cluster, devices=["a"])) == {"Air/": 3, "Motor/": 85, "on/": 1}
+        assert values(charts(cluster, devices=["b"], time="stored")) == {"Air/default": 5, "Air/door": 9}
+        assert values(charts(cluster, devices=["gone"])) == {"t/": 1000}
+        assert values(charts(cluster, model="none")) == {"rh/": 2}
+        sensors = charts(cluster, devices=["senml"])
+        assert values(sensors) == {"rh/urn:dev:1:": 1, "rh/urn:dev:3:": 3}
+        assert sensors["fields"][0]["unit"] == "%RH"
+        api(cluster, "POST", "archive/flush")
+    api(cluster, "POST", "tenants", {"name": "acme"})
+    assert cluster.request("POST", "/api/v1/charts", {"devices": ["a"]}, "acme")["charts"] == []
+
+
+def history(cluster: Stamp, _: Stamp) -> None:
+    cluster.create(shards=1)
+    devices = [f"d{n}" for n in range(70)]
+    api(cluster, "POST", "device-imports", {"devices": [{"id": it} for it in devices]})
+    times = [MIDNIGHT - timedelta(days=ago, minutes=20 * n + 5) for ago in (40, 1) for n in range(36)]
+    readings = [(devices[(n // 72 * 20 + n % 72) % 70], at, float(n * n % 97)) for n, at in enumerate(times * 3)]
+    for device in devices:
+        send(cluster, device, readings)
+    zones = ["Europe/Berlin", "Asia/Kolkata", "Asia/Kathmandu"]
+    for zone in zones:
+        assert days(cluster, zone) == (expected_days(readings, zone), []), zone
+    latest = {device: value for device, _at, value in sorted(readings, key=lambda it: it[1])}
+
+    def check_totals() -> None:
+        line = charts(cluster, aggregate="sum", **{"from": "-60d"})["charts"][0]["lines"][0]
+        assert line["value"] == line["points"][-1]["value"] == sum(latest.values()), line
+
+    check_totals()
+    policy = {"keep": "30d", "rollups": [{"every": "1h", "keep": "50d"}]}
+    api(cluster, "PUT", "retention-policies/default?confirm=true", policy)
+    for step in ("flush", "compact"):
+        api(cluster, "POST", f"archive/{step}")
+        check_totals()
+        for zone in zones:
+            # Each reading has a rollup row of its own, so even the hours that span midnight are exact.
+            assert days(cluster, zone) == (expected_days(readings, zone), ["history", "resolution"]), (step, zone)
+    assert sql(cluster, "SELECT count(*) FROM telemetry") == [[len(readings) // 2]]
+
+
+def without_worker(cluster: Stamp, _: Stamp) -> None:
+    alone = cluster.directory.parent / "holdfast"
+    try:
+        alone.hardlink_to(Path(cluster.binary).resolve())
+    except OSError:
+        shutil.copy(cluster.binary, alone)
+    cluster.binary = str(alone)
+    cluster.create(shards=1)
+    store(cluster, "a", [{"t": 1}, {"t": "3"}])
+    result = charts(cluster, devices=["a"])
+    assert (values(result), kinds(result), result["charts"][0]["latest"]["value"]) == ({"t/": 2}, [], 3), result
+    assert "holdfast-worker" in cluster.send("POST", "/api/v1/charts", {}).body["detail"]
+
+
+if __name__ == "__main__":
+    run_scenario([fields, history, without_worker], sys.argv[1:])
