@@ -31,8 +31,21 @@ run({
     await page.getByText(/invalid CBOR/).waitFor();
 
     await go(page, 'models', 'Models');
+    await click(page, 'Only report');
+    await page.getByRole('button', { name: 'Enforce' }).waitFor();
+    await click(page, 'New assignment');
+    await page.getByLabel('Condition').fill("id = 'plain'");
+    await click(page, 'Assign');
+    await page.getByRole('link', { name: "id = 'plain'" }).waitFor();
+    await go(page, 'devices/plain?show=twin', 'plain');
+    await page.getByLabel('Report interval (s)').fill('1.5');
+    await click(page, 'Save properties');
+    await page.getByText(/would reject this.*desired\.interval/).waitFor();
+
+    await go(page, 'models', 'Models');
     await page.getByRole('link', { name: 'dtmi:acme:Pump;1' }).click();
     await page.getByRole('cell', { name: /<b>/ }).first().waitFor();
+    await page.getByRole('cell', { name: 'desired.interval (mistyped)' }).waitFor({ timeout: 30_000 });
     await click(page, 'Test all');
     await page.getByText('1 decoded, 1 failed').waitFor();
     await assertAccessibleAtBothWidths(page);

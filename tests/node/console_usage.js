@@ -21,6 +21,8 @@ run({
     await click(page, 'Save');
     await page.getByRole('cell', { name: 'api: 99.9 % over 30d' }).waitFor();
     assert.equal((await api('GET', 'slos/requests')).target, 0.999);
+    await page.getByLabel('Period').selectOption('last');
+    await page.getByText(/the history does not cover/).waitFor();
     await assertAccessibleAtBothWidths(page);
     assert.deepEqual(page.errors, []);
   },

@@ -34,6 +34,9 @@ const GLOBAL_PATHS = /^\/api\/v1\/(session|settings|tenants)/;
 /** Listeners called when the node rejects the session with 401. */
 export const signOutListeners = new Set<() => void>();
 
+/** Listeners called when the node accepts a write that contradicts a device model. */
+export const warningListeners = new Set<(text: string) => void>();
+
 export function requestUrl({ path, query }: ApiRequest): string {
   const parts = new URLSearchParams();
   for (const [name, value] of Object.entries(query ?? {})) {
@@ -64,6 +67,8 @@ export async function send(apiRequest: ApiRequest, signal?: AbortSignal): Promis
     if (signal?.aborted) throw error;
     throw UNREACHABLE;
   }
+  const warning = response.headers.get('Holdfast-Warning');
+  if (warning) warningListeners.forEach((listener) => listener(warning));
   if (response.ok) return response;
   const problem = await parseProblem(response);
   if (response.status === 401) signOutListeners.forEach((listener) => listener());

@@ -9,8 +9,9 @@ import type { Decoders as DecoderList, DecoderTest, Model, ModelReport, Models a
 import { plural, short } from '../format';
 import { to, useQueryParam } from '../route';
 import { usePermissions } from '../session';
-import { Action, ErrorMessage, Field, FormDialog, formValue, Panel, RelativeTime, TextFilter, View } from '../ui/basics';
+import { Action, Badge, ErrorMessage, Field, FormDialog, formValue, Panel, RelativeTime, TextFilter, View } from '../ui/basics';
 import { emptyText, Table } from '../ui/table';
+import { ReportedWrites, StandingAssignments } from './model-adoption';
 
 const PATH = '/api/v1/models';
 const INCOMPLETE = ' The result covers only the first devices.';
@@ -30,6 +31,17 @@ export function Models() {
     models.refresh();
   };
   const remove = (id: string) => request({ method: 'DELETE', path: `${PATH}/${encodeSegment(id)}` }).then(models.refresh);
+  const enforce = (id: string, enforcement: Model['enforcement']) =>
+    request({ method: 'PUT', path: `${PATH}/${encodeSegment(id)}/settings`, body: { enforcement } }).then(models.refresh);
+  const enforcementCell = ({ id, enforcement }: Model) => (
+    <>
+      <Badge tone={enforcement === 'report' ? 'warn' : 'good'}>{enforcement === 'report' ? 'reported' : 'rejected'}</Badge>{' '}
+      {canWrite && enforcement === 'report' && (
+        <Action action={() => enforce(id, 'enforce')} confirmText={`Desired properties, method calls, jobs and configurations that contradict ${id} will fail.`}>Enforce</Action>
+      )}
+      {canWrite && enforcement !== 'report' && <Action action={() => enforce(id, 'report')}>Only report</Action>}
+    </>
+  );
   return (
     <View title="Models" apiRequest={{ path: PATH }} command="holdfast model list" problem={models.problem}>
       {models.body?.items.some(({ id }) => id === selected) && <ModelDetails id={selected} />}
@@ -49,11 +61,13 @@ export function Models() {
             { title: 'Telemetry', cell: ({ telemetry }) => telemetry, isNumeric: true },
             { title: 'Properties', cell: ({ properties }) => properties, isNumeric: true },
             { title: 'Commands', cell: ({ commands }) => commands, isNumeric: true },
+            { title: 'Contradicting writes', cell: enforcementCell },
             { title: 'Uploaded', cell: ({ updated_at }) => <RelativeTime at={updated_at} /> },
             { title: 'Actions', cell: ({ id }) => canWrite && (<Action action={() => remove(id)} confirmText={`Devices of ${id} will lose their units, forms and validation.`}>Delete</Action>) },
           ]}
         />
       </Panel>
+      <StandingAssignments models={models.body?.items ?? []} />
       <Decoders />
       {isAdding && (
         <FormDialog title="New model" submitLabel="Upload" close={() => setAdding(false)} action={add}>
@@ -88,6 +102,7 @@ function ModelDetails({ id }: { id: string }) {
           ]}
         />
       </Panel>
+      <ReportedWrites id={id} />
       <Panel title="Mismatches in the last hour">
         <ErrorMessage problem={report.problem} />
         {report.body && (

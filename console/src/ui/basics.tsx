@@ -6,7 +6,7 @@ import type { ReactNode, SyntheticEvent } from 'react';
 import { useEffect, useId, useLayoutEffect, useRef, useState } from 'react';
 
 import type { ApiRequest, Problem } from '../api/client';
-import { curl, shellQuote } from '../api/client';
+import { curl, shellQuote, warningListeners } from '../api/client';
 import { useAction } from '../api/hooks';
 import { ago, dateTime } from '../format';
 import { tenant } from '../route';
@@ -110,9 +110,25 @@ export function View({ title, headerActions, tools, apiRequest, command, problem
         {tools && <div className="tools">{tools}</div>}
       </header>
       <ErrorMessage problem={problem} />
+      <WriteWarning />
       {children}
     </>
   );
+}
+
+/** The last warning about an accepted write. It stays in view, because the form may be far down the page. */
+function WriteWarning() {
+  const [text, setText] = useState('');
+  useEffect(() => {
+    warningListeners.add(setText);
+    return () => void warningListeners.delete(setText);
+  }, []);
+  return text ? (
+    <p className="notice floating" role="status">
+      <span>Warning: <Code text={text} /></span>
+      <button type="button" onClick={() => setText('')}>Dismiss</button>
+    </p>
+  ) : null;
 }
 
 export function Panel({ title, headerActions, children }: { title: string; headerActions?: ReactNode; children: ReactNode }) {
