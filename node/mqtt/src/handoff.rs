@@ -52,12 +52,12 @@ impl Handoff {
         let rejection = if shared.stopping().is_some() {
             metrics::rejected("stopping");
             ConnectRejection::Draining
-        } else if !shared.connections.try_acquire(1) {
+        } else if let Some(guard) = ConnectionGuard::acquire(shared, peer.socket()) {
+            return Some(Ok(guard));
+        } else {
             report(|| ClientRejection::connection("too_many_connections"));
             metrics::rejected("too_many_connections");
             ConnectRejection::Busy
-        } else {
-            return Some(Ok(ConnectionGuard::new(shared.clone())));
         };
         RejectionSlot::acquire(shared, rejection, peer.socket(), needs_handshake).map(Err)
     }

@@ -428,8 +428,8 @@ impl MqttAcceptor {
     }
 
     fn hand_over(&mut self, stream: TcpStream, peer: SocketAddr) {
-        let admission = if self.shared.connections.try_acquire(1) {
-            Ok(ConnectionGuard::new(self.shared.clone()))
+        let admission = if let Some(guard) = ConnectionGuard::acquire(&self.shared, peer) {
+            Ok(guard)
         } else {
             metrics::rejected("too_many_connections");
             report(|| ClientRejection::connection("too_many_connections").over(self.transport.listener(), peer));
@@ -517,13 +517,21 @@ fn enable_tcp_keepalive(stream: &ClientStream, keep_alive_secs: u16) {
 /// Counts a connection towards [`MqttLimits::connections_max`].
 pub(super) struct ConnectionGuard {
     shared: Arc<GatewayContext>,
+    is_probe: bool,
 }
 
 impl ConnectionGuard {
-    /// The connection must already be counted.
-    pub(super) fn new(shared: Arc<GatewayContext>) -> Self {
-        metrics::connection_opened();
-        Self { shared }
+    /// `None` at the limit. The listener probe needs room too, but takes none away from a device.
+    pub(super) fn acquire(shared: &Arc<GatewayContext>, peer: SocketAddr) -> Option<Self> {
+        let cluster = shared.devices.ingest_slos();
+        let is_probe = cluster.is_some_and(|it| it.meters().probes.is_source(peer));
+        if is_probe {
+            (shared.connections.used() < shared.connections.max()).then_some(())?;
+        } else {
+            shared.connections.try_acquire(1).then(metrics::connection_opened)?;
+        }
+        let shared = shared.clone();
+        Some(Self { shared, is_probe })
     }
 
     pub(super) fn shared(&self) -> &Arc<GatewayContext> {
@@ -533,8 +541,10 @@ impl ConnectionGuard {
 
 impl Drop for ConnectionGuard {
     fn drop(&mut self) {
-        self.shared.connections.release(1);
-        metrics::connection_closed();
+        if !self.is_probe {
+            self.shared.connections.release(1);
+            metrics::connection_closed();
+        }
     }
 }
 

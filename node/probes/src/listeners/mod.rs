@@ -26,8 +26,6 @@ use crate::monitor::{DependencyMonitor, DependencyOutcome, DependencyProbe};
 
 const INTERVAL: Duration = Duration::from_secs(5);
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// Lets the listener release the previous connection, which counts towards the same limit.
-const PAUSE: Duration = Duration::from_millis(20);
 
 pub trait ProbeStream: AsyncRead + AsyncWrite + Unpin {}
 
@@ -160,7 +158,6 @@ impl DependencyProbe for ListenerProbe {
                 is_down.into(),
             );
             failures.extend(error.map(|error| describe(listener, &error)));
-            sleep(PAUSE).await;
         }
         if !self.is_configured() {
             self.forget();
