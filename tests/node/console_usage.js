@@ -2,6 +2,7 @@
 'use strict';
 
 const assert = require('node:assert/strict');
+const fs = require('node:fs');
 
 const { api, assertAccessibleAtBothWidths, click, go, run, signIn } = require('./console_support');
 
@@ -10,6 +11,14 @@ run({
     const page = await signIn();
     await go(page, 'usage', 'Usage');
     await page.getByRole('cell', { name: '1,234' }).waitFor();
+    const acme = page.getByRole('cell', { name: 'acme' });
+    assert.equal(await acme.count(), 0);
+    await page.getByRole('combobox', { name: 'Time zone' }).selectOption('Australia/Eucla');
+    await page.getByRole('combobox', { name: 'Month' }).selectOption({ index: 2 });
+    await page.getByRole('combobox', { name: 'Show' }).selectOption('all');
+    await acme.waitFor();
+    const [download] = await Promise.all([page.waitForEvent('download'), click(page, 'Download CSV')]);
+    assert.match(fs.readFileSync(await download.path(), 'utf8'), /\nacme(,\d{4}-\d\d-01T00:00:00.000\+08:45){2},0,.*,true,0,0\n/);
     await click(page, 'Analyze');
     await page.getByRole('cell', { name: 'body.<b>' }).waitFor();
     await assertAccessibleAtBothWidths(page);

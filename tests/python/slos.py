@@ -169,6 +169,7 @@ def check_rules(cluster: Stamp, status: Any) -> None:
 def console(cluster: Stamp, _: Stamp) -> None:
     cluster.create()
     store(cluster, "pump", [{"<b>": 1}] * 1234)
+    cluster.run("tenant", "create", "acme")
     run_node("console_usage.js", "pages", cluster)
 
 

@@ -45,7 +45,7 @@ REASSIGNED = {
     "restore": RESTORED,
     "rename": RESTORED | RENAMED,
     "offline reshard": RESTORED | RESHARDED,
-    "erasure": {"usage": "stored_bytes"},
+    "erasure": {"usage": "stored_bytes registered_devices"},
     "export": {"devices": "created_at etag"},
     "failback": {
         "*": "created_at updated_at added_at enqueued_at time device_time hf-recovered etag receipt seq index term",

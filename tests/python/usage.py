@@ -39,7 +39,7 @@ def billing(cluster: Stamp, _: Stamp) -> None:
     api(cluster, "PATCH", "devices/pump/twin", {"tags": {"a": 1}, "desired": {"b": 2}})
     api(cluster, "POST", "devices/pump/messages", {"payload": 1})
     expected = {"messages": 2, "bytes": 4100, "units_4k": 3, "units_5k": 2, "stored_bytes": 4100, "connects": 1}
-    expected |= {"twin_updates": 1, "messages_to_devices": 1, "method_calls": 1}
+    expected |= {"twin_updates": 1, "messages_to_devices": 1, "method_calls": 1, "active_devices": 1}
     counted = total(cluster)
     assert expected.items() <= counted.items(), counted
 
@@ -47,8 +47,18 @@ def billing(cluster: Stamp, _: Stamp) -> None:
     assert (acme["bytes"], acme["complete"]) == ("2", "true") and all(
         default[key] == str(counted[key]) for key in counted
     )
-    sums = ", ".join(f"{'max' if key == 'stored_bytes' else 'sum'}({key})" for key in expected)
+    gauges = ("stored_bytes", "active_devices")
+    sums = ", ".join(f"{'max' if key in gauges else 'sum'}({key})" for key in expected)
     assert sql(cluster, f"SELECT {sums} FROM usage") == [list(expected.values())]
+    assert (acme["active_devices"], acme["registered_devices"]) == ("1", "4"), acme
+    zone = ["--time-zone", "Asia/Kathmandu"]
+    text = cluster.request("GET", "/api/v1/usage?by=month&time_zone=Asia/Kathmandu&format=csv", tenant="acme")
+    assert text.split()[0] == ",".join(acme) and "+05:45" in text, text
+    day = cluster.result("usage", "--by", "day", "--tenant", "acme", *zone)["items"][0]
+    assert day["from"].endswith("T00:00:00.000+05:45") and day["active_devices"] == 1, day
+    assert "IANA" in cluster.run("usage", "--time-zone", "Berlin", code=65)
+    query = "SELECT to_char(month, 'DD HH24:MI'), active_devices, complete FROM usage_1mo ORDER BY month LIMIT 1"
+    assert cluster.result("sql", query, *zone)["rows"] == [["01 00:00", 1, True]]
     found = cluster.result("device", "list", "--where", "usage.messages = 2", "--select", "usage.bytes")["items"]
     assert found == [{"id": "pump", "usage.bytes": 4100}], found
 
@@ -60,7 +70,7 @@ def billing(cluster: Stamp, _: Stamp) -> None:
     cluster.run("archive", "flush")
     eventually("the archive is metered", lambda: cluster.result("usage")["items"][0]["archive_bytes"])
     api(cluster, "DELETE", "devices/pump")
-    assert total(cluster) == counted | {"stored_bytes": 0}
+    assert total(cluster) == counted | {"stored_bytes": 0, "registered_devices": 0}
 
 
 def kills_and_restore(cluster: Stamp, restored: Stamp) -> None:
@@ -78,7 +88,7 @@ def kills_and_restore(cluster: Stamp, restored: Stamp) -> None:
             sender.join()
         cluster.up()
     counted = total(cluster)
-    assert (counted["messages"], counted["bytes"]) == (16_000, 80_000), counted
+    assert (counted["messages"], counted["bytes"], counted["active_devices"]) == (16_000, 80_000, 8), counted
     cluster.run("backup", "create")
     kill(cluster, 2)
     kill(cluster, 3)
@@ -91,7 +101,7 @@ def kills_and_restore(cluster: Stamp, restored: Stamp) -> None:
     assert total(restored) == counted
     for n in range(8):
         api(restored, "DELETE", f"devices/d{n}")
-    assert total(restored) == counted | {"stored_bytes": 0}
+    assert total(restored) == counted | {"stored_bytes": 0, "registered_devices": 0}
 
 
 def switchover(eu: Stamp, us: Stamp) -> None:
@@ -109,6 +119,7 @@ def switchover(eu: Stamp, us: Stamp) -> None:
             eu.run("tenant", "switchover", "default", "--to", "us")
         store(eu if n < 20 else us, f"d{n % 12}", [1, 2])
     assert total(us)["messages"] == total(us)["stored_bytes"] == 60
+    assert total(us)["active_devices"] == total(us)["registered_devices"] == 12
     eventually("the SLO continues", lambda: api(us, "GET", "slos/ingest")["good"] == 60)
 
 
@@ -138,10 +149,13 @@ def forecast(cluster: Stamp, _: Stamp) -> None:
     cluster.create()
     assert "no messages" in cluster.run("cost", code=65)
     store(cluster, "pump", [b"x" * 5000] * 50)
+    for n in range(9):
+        api(cluster, "PUT", f"devices/stock-{n}", {})
     page = cluster.directory.parent / "cost.html"
     result = cluster.result("cost", "--devices", "1000", "--growth", "10%", "--months", "3", "--html", str(page))
     assert [it["devices"] for it in result["months"]] == [1000, 1100, 1210] and "<svg" in page.read_text()
     assert result["workload"]["payload_bytes"] == 5000 and "verified" in json.dumps(result["warnings"])
+    assert "only 1 of 10 registered devices" in json.dumps(result["warnings"]), result["warnings"]
     prices = cluster.run("cost", "--print-prices").replace("node_month = ", "node_month = -")
     line = prices[: prices.index("node_month = ")].count("\n") + 1
     error = cluster.run("cost", "--prices", cluster.scratch("p.toml", prices, "utf-16"), code=65)

@@ -7,20 +7,22 @@ import { Code, ErrorMessage, LOADING, Panel, Placeholder, TextFilter } from '../
 import { Table } from '../ui/table';
 
 const ASSUMPTIONS = 'Based on the last seven days, built-in prices, default retention and a reference machine. `holdfast cost` accepts your own.';
+/** The node samples the traffic of a new fleet for 10 s. */
+const TIMEOUT_MS = 30_000;
 
-export function CostForecast() {
+export function CostForecast({ headers }: { headers: Record<string, string> }) {
   const [devices, setDevices] = useQueryParam('devices');
   const [growth, setGrowth] = useQueryParam('growth');
-  const { body, problem, isLoading } = useQuery<Forecast>({ path: '/api/v1/usage/forecast', query: { devices, growth: growth.replace(/\s*%$/, '') } });
+  const { body, problem, isLoading } = useQuery<Forecast>({ path: '/api/v1/usage/forecast', query: { devices, growth: growth.replace(/\s*%$/, ''), timeout_ms: TIMEOUT_MS }, headers });
   return (
     <Panel title="Cost forecast">
       <p className="bar">
-        <TextFilter label="Fleet size" hint="as today" value={devices} set={setDevices} />
+        <TextFilter label="Active devices" hint="as today" value={devices} set={setDevices} />
         <TextFilter label="Growth per month (%)" hint="0" value={growth} set={setGrowth} />
       </p>
       <ErrorMessage problem={problem} />
       {isLoading && <Placeholder>{LOADING}</Placeholder>}
-      <p>{body?.summary} See the assumptions below the tables.</p>
+      {body && <p>{body.summary} See the assumptions below the tables.</p>}
       {body?.tables.map(({ title, header, rows }) => (
         <div key={title}>
           <h3>{title}</h3>
