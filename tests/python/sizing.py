@@ -34,6 +34,7 @@ def validate(cluster: Stamp, bench: str, profile: str, devices: int, interval: s
         phase = [{{ kind = "steady", duration = "{WARM_UP_SECS + MEASURED_SECS}s" }}]""",
     )
     month = cluster.result("cost", "--scenario", scenario, "--bench", bench)["months"][0]
+    month["memory_bytes_per_node"] -= month["cache_bytes_per_node"]
     command = [cluster.binary, "sim", "run", scenario]
     with subprocess.Popen(command, cwd=cluster.directory.parent, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL):
         time.sleep(WARM_UP_SECS)

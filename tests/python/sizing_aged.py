@@ -12,6 +12,8 @@ from stamp_cluster import Stamp
 
 # The history of `--aged` has 10 devices per megabyte, each with 200 messages per retention period.
 MEGABYTES, RETENTION_SECS, FEED_SECS = 300, 3600, 300
+# A small block cache fills within the run. The forecast assumes the default on the price list's node.
+CACHE_BYTES, FORECAST_CACHE_BYTES = 32 << 20, 1e9
 
 
 def forecast(cluster: Stamp, scenario: str) -> dict[str, float]:
@@ -20,12 +22,15 @@ def forecast(cluster: Stamp, scenario: str) -> dict[str, float]:
 
     # The forecast assumes a day of feeds, which is nearly all that remains without retention.
     expected, feeds = month(RETENTION_SECS), month(0)["data_bytes"]
-    return expected | {"data_bytes": expected["data_bytes"] - feeds * (1 - FEED_SECS / 86_400)}
+    expected["data_bytes"] -= feeds * (1 - FEED_SECS / 86_400)
+    expected["memory_bytes_per_node"] -= FORECAST_CACHE_BYTES - CACHE_BYTES
+    return expected
 
 
 def validate(cluster: Stamp, minutes: int) -> None:
     cluster.environment["HOLDFAST_RETENTION_TELEMETRY_AGE"] = f"{RETENTION_SECS}s"
     cluster.environment["HOLDFAST_FEED_RETENTION"] = f"{FEED_SECS}s"
+    cluster.environment["HOLDFAST_STORAGE_BLOCK_CACHE_BYTES"] = str(CACHE_BYTES)
     cluster.timeout_secs = 900
     cluster.up("--base-port", str(cluster.port), "--no-archive", "--aged", f"{MEGABYTES}MB")
     scenario = cluster.scratch(

@@ -100,14 +100,14 @@ impl BenchFile {
 
 impl MachineProfile {
     /// The built-in profile, used when no benchmark report is given: the sections `capacity` and `fleet` on a
-    /// 2.0 GHz Xeon.
+    /// 2.0 GHz Xeon, with the CPU time of expiry and of a long history.
     pub fn reference() -> Self {
         let loads = [
             (0.0, 0.025, 38.0),
             (100.0, 0.16, 47.0),
             (500.0, 0.24, 55.0),
-            (1_000.0, 0.46, 76.0),
-            (5_000.0, 0.79, 159.0),
+            (1_000.0, 0.55, 76.0),
+            (5_000.0, 0.86, 159.0),
             (8_000.0, 1.08, 211.0),
         ];
         let point = |(messages_per_sec, cpu_cores, megabytes): (f64, f64, f64)| LoadPoint {

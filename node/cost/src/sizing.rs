@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use crate::machine::{measures, MachineProfile};
 use crate::prices::HostingPrices;
-use crate::units::{DAY_SECS, GB};
+use crate::units::{DAY_SECS, GB, MONTH_SECS};
 use crate::workload::FleetWorkload;
 
 pub const REPLICAS: f64 = 3.0;
@@ -26,6 +26,10 @@ const FEED_SECS: f64 = DAY_SECS;
 const DEVICE_DISK_BYTES: f64 = 500.0;
 const FIXED_DISK_BYTES: f64 = 4.0 * GB;
 pub const BYTES_PER_MESSAGE_COST: f64 = 4096.0;
+/// Expired data that waits for a trim or a compaction, as a share of the retained data. Measured on an aged cluster.
+const EXPIRED_SHARE: f64 = 0.25;
+/// Memory of an aged node beyond the block cache that a short benchmark does not reach.
+const AGED_MEMORY_BYTES: f64 = 30e6;
 /// A device that sends this much per second or per message shares its stored payloads with the feed.
 const SHARED_PACK_BYTES_MIN: f64 = 4096.0;
 /// The benchmark's padded payload after compression.
@@ -52,6 +56,8 @@ pub struct ClusterSize {
     pub data_growth_bytes_per_sec: f64,
     pub cpu_cores: f64,
     pub memory_bytes_per_node: u64,
+    /// The part of `memory_bytes_per_node` that a new node does not use yet. It is mostly the block cache.
+    pub cache_bytes_per_node: u64,
 }
 
 impl SizingModel<'_> {
@@ -67,13 +73,14 @@ impl SizingModel<'_> {
             feed_bytes_per_sec
         };
         let data_bytes = REPLICAS
-            * (retained_messages * row(machine.telemetry_row_bytes)
-                + feed_bytes_per_sec * FEED_SECS
+            * ((retained_messages * row(machine.telemetry_row_bytes) + feed_bytes_per_sec * FEED_SECS)
+                * (1.0 + EXPIRED_SHARE)
                 + load.devices * DEVICE_DISK_BYTES);
         let extra_bytes = (load.payload_bytes - f64::from(measures::PAYLOAD_BYTES)).max(0.0);
         let rate = load.writes_per_sec() + load.messages_per_sec * extra_bytes / BYTES_PER_MESSAGE_COST;
         let active_bytes = load.devices.min(load.writes_per_sec() * ACTIVE_SECS) * ACTIVE_DEVICE_BYTES;
 
+        let block_cache_bytes = block_cache_bytes(node.node_memory_gb * GB);
         let disks = data_bytes / (UTILIZATION_MAX * node.node_disk_gb * GB - FIXED_DISK_BYTES);
         let demand = BTreeMap::from([
             ("connections", load.connections.round() / self.connections_per_node),
@@ -84,7 +91,7 @@ impl SizingModel<'_> {
             (
                 "memory",
                 (load.connections * TLS_CONNECTION_BYTES + active_bytes)
-                    / (UTILIZATION_MAX * node.node_memory_gb * GB - BUFFER_BYTES_MAX),
+                    / (UTILIZATION_MAX * node.node_memory_gb * GB - BUFFER_BYTES_MAX - block_cache_bytes).max(0.1 * GB),
             ),
             // Of three nodes, none takes over the replicas of another.
             (
@@ -104,6 +111,10 @@ impl SizingModel<'_> {
 
         let expected = machine.at_rate(rate * REPLICAS / nodes);
         let measured_bytes = f64::from(measures::DEVICES) * CONNECTED_DEVICE_BYTES_PER_NODE;
+        let data_growth_bytes_per_sec =
+            REPLICAS * (load.messages_per_sec * row(machine.telemetry_row_bytes) + feed_growth);
+        // Expiry reads what was written, so the cache fills even without queries.
+        let cache_bytes = AGED_MEMORY_BYTES + block_cache_bytes.min(data_growth_bytes_per_sec * MONTH_SECS / nodes);
         ClusterSize {
             nodes: nodes as u64,
             limit,
@@ -111,12 +122,18 @@ impl SizingModel<'_> {
             disk_bytes_per_node: ((data_bytes / (nodes - 1.0).max(REPLICAS) + FIXED_DISK_BYTES) / UTILIZATION_MAX)
                 as u64,
             data_bytes: data_bytes as u64,
-            data_growth_bytes_per_sec: REPLICAS
-                * (load.messages_per_sec * row(machine.telemetry_row_bytes) + feed_growth),
+            data_growth_bytes_per_sec,
             cpu_cores: expected.cpu_cores * nodes / REPLICAS,
             memory_bytes_per_node: (expected.memory_bytes_per_node - measured_bytes
-                + (load.connections * CONNECTION_BYTES + active_bytes) / nodes)
-                as u64,
+                + (load.connections * CONNECTION_BYTES + active_bytes) / nodes
+                + cache_bytes) as u64,
+            cache_bytes_per_node: cache_bytes as u64,
         }
     }
+}
+
+/// The default of `storage.block_cache_bytes` on a machine with this much memory.
+fn block_cache_bytes(memory_bytes: f64) -> f64 {
+    let limit = (0.75 * memory_bytes).min((4u64 << 30) as f64).max(memory_bytes / 2.0);
+    limit / 8.0
 }

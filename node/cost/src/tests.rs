@@ -130,6 +130,16 @@ fn a_fleet_report_is_used_up_to_its_maximum_with_expiry() {
 }
 
 #[test]
+fn memory_includes_the_block_cache_that_the_traffic_fills() {
+    let caches = [1.0, 10_000.0].map(|devices| {
+        let size = forecast(fleet(devices, 1440.0), MONTH_SECS).months.remove(0).size;
+        assert!(size.memory_bytes_per_node > size.cache_bytes_per_node);
+        size.cache_bytes_per_node / 100_000_000
+    });
+    assert_eq!(caches, [0, 10], "in 100 MB, on a node with 16 GB");
+}
+
+#[test]
 fn large_payloads_cause_a_warning() {
     for (payload_bytes, is_expected) in [(200.0, false), (4096.0, false), (5000.0, true)] {
         let load = FleetWorkload {
