@@ -189,8 +189,23 @@ fn measure_a_year_of_100_tenants() {
             ..SPACE
         })
     };
-    for ledger in spaces().flat_map(|space| tenants.iter().map(move |tenant| (space, *tenant))) {
-        write(&store, ledger, (0..=366 * 96).map(|quarter| (quarter * 15, 1)));
+    let one_shard = MemoryState::new();
+    for tenant in &tenants {
+        write(
+            &one_shard,
+            (SPACE, *tenant),
+            (0..=366 * 96).map(|quarter| (quarter * 15, 1)),
+        );
+    }
+    for space in spaces() {
+        let (all, mut ops) = (SPACE.all(), Vec::new());
+        let mut copy = |key: &[u8], value: &[u8]| {
+            let (key, value) = (crate::keys::rebase(key, space).unwrap(), value.to_vec());
+            ops.push(crate::storage::StateOp::Put { key, value });
+            true
+        };
+        one_shard.view().scan(&all.from, &all.to, &mut copy).unwrap();
+        store.write(crate::storage::StateBatch { ops }).unwrap();
     }
     store.flush().unwrap();
     for (days, offset_ms) in [(365, 0), (30, 0), (1, 0), (30, 73 * 900_000), (1, 73 * 900_000)] {
