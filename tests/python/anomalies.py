@@ -48,10 +48,10 @@ def routine(cluster: Stamp, _: Stamp) -> None:
     rule = {"raise": "anomaly(body.v)"}
     assert api(cluster, "PUT", "rules/new", rule)["detector"] == "routine"
     api(cluster, "PUT", "rules/old", rule | {"detector": "range"})
-    exported = cluster.run("rule", "show", "old")
+    exported = cluster.run("rule", "show", "old", "--output", "json")
     for edit in ({}, {"mode": "off"}, {"severity": "critical"}):
         assert api(cluster, "PUT", "rules/old", rule | edit)["detector"] == "range"
-    cluster.run("rule", "put", cluster.scratch("export.toml", exported), "--name", "copy")
+    cluster.run("rule", "put", cluster.scratch("export.json", exported), "--name", "copy")
     assert api(cluster, "GET", "rules/copy")["detector"] == "range"
     assert cluster.send("PUT", "/api/v1/rules/hot", {"raise": "body.v > 1", "detector": "range"}).status == 400
 
