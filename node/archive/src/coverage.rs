@@ -6,6 +6,7 @@ use std::ops::Range;
 use worker_protocol::file::DataFile;
 use worker_protocol::rollup_sources::{overlapping_days, RollupSources};
 
+use crate::columns::is_mixed_rollup;
 use crate::completeness::expired_values;
 use crate::listing::whole_files;
 use crate::snapshot::TableSnapshot;
@@ -18,6 +19,8 @@ pub struct RangeCoverage {
     pub complete_rollups: BTreeMap<u64, u64>,
     /// Set if rollups have values of the range whose messages have expired. No such message is later.
     pub expired_until_ms: Option<i64>,
+    /// Whether a rollup file of the range has the format that lacks components and streams.
+    pub has_mixed_rollups: bool,
     /// The policies that keep neither messages nor rollups for the whole range, with their longest retention.
     pub expiring_policies: Vec<(String, u64)>,
 }
@@ -35,6 +38,7 @@ impl TableSnapshot {
         let mut coverage = RangeCoverage {
             message_values: raw.map(|file| file.stats.values).sum(),
             expiring_policies: self.policies.expiring_within(now_ms.saturating_sub(times.start as u64)),
+            has_mixed_rollups: files.iter().any(|file| is_mixed_rollup(file)),
             ..RangeCoverage::default()
         };
         for group in overlapping_days(files.iter().copied()) {

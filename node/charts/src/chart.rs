@@ -121,7 +121,9 @@ impl ChartBuilder<'_> {
         if !query.names_devices() && !members.catalog.models.is_empty() {
             return Ok((fields, None));
         }
-        let paths = self.source.paths(query.names_devices());
+        let mut paths = members.sampled_paths.clone();
+        paths.extend(self.source.paths(query.names_devices()));
+        let paths = Vec::from_iter(paths);
         let is_full = paths.len() <= SUMMARIZED_PATHS_MAX && !query.page.is_empty();
         let (paths, rows) = if is_full {
             self.summarize(paths).await?

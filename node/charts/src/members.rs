@@ -6,6 +6,7 @@ use std::time::Duration;
 use actors::device::{Command, CommandResponse, DeviceView, Refusal, TwinView};
 use actors::expr::{Expr, FieldPath, NameRoot};
 use actors::id::DeviceKey;
+use actors::payload::DecodedPayload;
 use actors::ports::CallError;
 use cluster::api::{DeviceQuery, FoundDevice, TelemetryQuery};
 use node_backend::{TenantCallError, TenantClient};
@@ -13,6 +14,8 @@ use serde_json::Value;
 
 use crate::fields::FieldCatalog;
 use crate::query::{ChartGrouping, ChartQuery, DeviceSelection};
+use crate::scan::StoredPath;
+use crate::shards::visit_leaves;
 use crate::ChartError;
 
 const PAGE_DEVICES: u32 = 1_000;
@@ -20,8 +23,9 @@ const PAGE_TIMEOUT: Duration = Duration::from_secs(10);
 const DEVICES_MAX: usize = 500_000;
 /// In a larger tenant, a query does not tell deleted devices from those that it did not select.
 const REGISTERED_MAX: usize = 20_000;
-/// The latest messages of a device that are searched for SenML units.
-const UNIT_MESSAGES: u32 = 20;
+/// The latest messages of a device that are searched for SenML units, and for fields that have no column.
+const SAMPLED_MESSAGES: u32 = 20;
+const SAMPLED_PATHS_MAX: usize = 1_000;
 const NOT_SET: &str = "(not set)";
 const DELETED: &str = "(deleted)";
 
@@ -34,6 +38,8 @@ pub struct ChartMembers {
     /// Of the named devices that exist.
     pub views: Vec<DeviceView>,
     pub catalog: FieldCatalog,
+    /// The paths of numbers in the latest messages of the first named device.
+    pub sampled_paths: BTreeSet<StoredPath>,
 }
 
 impl ChartMembers {
@@ -55,7 +61,7 @@ impl ChartMembers {
                     members.views.extend(found.map(|(view, _)| view));
                 }
                 if let Some(view) = members.views.first() {
-                    members.catalog.units = senml_units(renewed(client), view).await?;
+                    members.sample(latest_payloads(renewed(client), view).await?);
                 }
             }
             DeviceSelection::Matching(filter) => {
@@ -78,6 +84,18 @@ impl ChartMembers {
     pub fn group(&self, device: &str) -> Option<&str> {
         let listed = self.groups.get(device).map(String::as_str);
         listed.or(self.includes_all.then_some(DELETED))
+    }
+
+    fn sample(&mut self, payloads: Vec<DecodedPayload>) {
+        for item in payloads.iter().flat_map(DecodedPayload::items) {
+            visit_leaves(&mut Vec::new(), item.body(), &mut |path, value| {
+                if value.is_number() && self.sampled_paths.len() < SAMPLED_PATHS_MAX {
+                    self.sampled_paths.insert(path.to_vec());
+                }
+            });
+        }
+        let readings = payloads.into_iter().flat_map(|payload| payload.readings);
+        self.catalog.units = readings.flat_map(|reading| reading.units).collect();
     }
 }
 
@@ -144,23 +162,21 @@ async fn read_device(
     Ok(Some((view, client.twin(device).await?)))
 }
 
-async fn senml_units(client: TenantClient<'_>, view: &DeviceView) -> Result<BTreeMap<String, String>, ChartError> {
+async fn latest_payloads(client: TenantClient<'_>, view: &DeviceView) -> Result<Vec<DecodedPayload>, ChartError> {
     let latest = TelemetryQuery {
-        after_seq: view.last_seq.saturating_sub(UNIT_MESSAGES.into()),
+        after_seq: view.last_seq.saturating_sub(SAMPLED_MESSAGES.into()),
         from: None,
         to: None,
-        limit: UNIT_MESSAGES,
+        limit: SAMPLED_MESSAGES,
     };
-    let page = client
-        .telemetry(&DeviceKey::new(client.tenant, view.id.clone()), latest)
-        .await?;
+    let device = DeviceKey::new(client.tenant, view.id.clone());
+    let page = client.telemetry(&device, latest).await?;
     let decoders = client.backend.rules().schemas(client.tenant).decoders.clone();
     let payloads = page.rows.iter().filter_map(|row| {
-        let format = decoders.format_of_stored(view.id.as_str(), &row.telemetry, row.will);
+        let format = decoders.format_of(view.id.as_str(), &row.telemetry);
         format.decode(&row.telemetry, row.enqueued_at).ok()
     });
-    let readings = payloads.flat_map(|payload| payload.readings);
-    Ok(readings.flat_map(|reading| reading.units).collect())
+    Ok(payloads.collect())
 }
 
 fn group_of(path: &FieldPath, twin: Option<&TwinView>) -> String {

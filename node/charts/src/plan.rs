@@ -41,7 +41,7 @@ impl ReadPlan {
             let width = aligned.or(widths.first().copied())?;
             let is_smaller = coverage.complete_rollups[&(width as u64)] * ROLLUP_ROW_COST < coverage.message_values;
             let values_min = if aligned.is_some() { FEW_VALUES } else { TOO_MANY_VALUES };
-            let is_faster = is_smaller && coverage.message_values > values_min;
+            let is_faster = is_smaller && coverage.message_values > values_min && !coverage.has_mixed_rollups;
             let ceil = |time: i64| (time + width - 1).div_euclid(width) * width;
             let last = if query.range.ends_now {
                 ceil(times.end)

@@ -135,7 +135,7 @@ impl ChartSource<'_> {
         }
     }
 
-    /// The paths that may have numbers, in the order in which they were first seen.
+    /// The paths that may have numbers.
     pub fn paths(&self, with_booleans: bool) -> Vec<StoredPath> {
         match self {
             Self::Sql(source) => source.columns.paths(with_booleans),

@@ -220,7 +220,7 @@ fn number(value: &Value) -> Option<f64> {
     }
 }
 
-fn visit_leaves(path: &mut Vec<String>, value: &Value, visit: &mut dyn FnMut(&[String], &Value)) {
+pub fn visit_leaves(path: &mut Vec<String>, value: &Value, visit: &mut dyn FnMut(&[String], &Value)) {
     let Value::Object(members) = value else {
         return visit(path, value);
     };

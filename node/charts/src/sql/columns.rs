@@ -28,11 +28,10 @@ impl TelemetryColumns {
         let columns = columns.filter(|field| field.is_json() && (with_booleans || field.kind != FieldType::Boolean));
         let unstored = self.schema.unstored.iter();
         let unstored = unstored.filter(|entry| entry.scope == UnstoredScope::Exact(FieldType::Number));
-        let mut seen = std::collections::BTreeSet::new();
         let all = columns
             .map(|field| &field.path)
             .chain(unstored.map(|entry| &entry.path));
-        all.filter(|path| seen.insert(*path)).cloned().collect()
+        all.cloned().collect()
     }
 
     pub fn is_rolled_up(&self, path: &[String]) -> bool {

@@ -137,7 +137,7 @@ fn history_omissions(snapshot: &TableSnapshot, coverage: &RangeCoverage) -> Vec<
                 .rollup_notice()
                 .map(|notice| format!("Values may be inexact: {notice}.")),
         );
-        if snapshot.has_mixed_rollups() {
+        if coverage.has_mixed_rollups {
             messages.push("Rollups of an earlier release do not distinguish components and streams.".to_owned());
         }
     }
