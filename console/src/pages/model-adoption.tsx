@@ -70,7 +70,6 @@ export function ReportedWrites({ id }: { id: string }) {
       <ErrorMessage problem={records.problem} />
       <Table
         label="Reported writes"
-        isProse
         rows={records.body?.items ?? []}
         id={({ chain, seq }) => `${chain} ${seq}`}
         empty={emptyText(records, 'No contradicting write was accepted in the last seven days.')}

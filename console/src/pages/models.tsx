@@ -103,7 +103,7 @@ function ModelDetails({ id }: { id: string }) {
         />
       </Panel>
       <ReportedWrites id={id} />
-      <Panel title="Mismatches in the last hour">
+      <Panel title="Telemetry mismatches in the last hour">
         <ErrorMessage problem={report.problem} />
         {report.body && (
           <p>

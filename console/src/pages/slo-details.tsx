@@ -32,10 +32,13 @@ export function SloDetails({ name }: { name: string }) {
       {slo?.period && (
         <PropertyList
           properties={[
-            ['Period', `${dateTime(slo.period.from)} to ${dateTime(slo.period.to)} (${slo.period.time_zone})`],
-            ['Attainment', `${percent(slo.attainment)} (target ${percent(slo.target)})`],
+            ['Attainment', percent(slo.attainment)],
+            ['Target', percent(slo.target)],
             ['Bad', `${count(slo.bad)} of ${count(slo.total)}`],
             ['Downtime', slo.downtime_secs ? span(slo.downtime_secs * 1000) : '–'],
+            ['From', dateTime(slo.period.from).slice(0, -3)],
+            ['To', dateTime(slo.period.to).slice(0, -3)],
+            ['Time zone', slo.period.time_zone],
           ]}
         />
       )}
@@ -50,7 +53,6 @@ export function SloDetails({ name }: { name: string }) {
       {month && edit && (
         <Table
           label="Definitions in the period"
-          isProse
           rows={slo?.period?.parts ?? []}
           id={({ from }) => from}
           empty="No definition applied in this period."

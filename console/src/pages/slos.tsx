@@ -5,7 +5,7 @@ import { useState } from 'react';
 import { encodeSegment, request } from '../api/client';
 import { useQuery } from '../api/hooks';
 import type { Slos as SloList } from '../api/types';
-import { count, number, span } from '../format';
+import { count, number } from '../format';
 import { to, useQueryParam } from '../route';
 import { usePermissions } from '../session';
 import type { Tone } from '../ui/basics';
@@ -57,7 +57,6 @@ export function Slos() {
             { title: 'Budget remaining', cell: ({ budget_remaining }) => <>{percent(budget_remaining && Math.max(0, Math.floor(budget_remaining * 1000) / 1000))} <meter className="short" value={budget_remaining ?? 0} aria-hidden="true" /></>, isNumeric: true },
             { title: 'Burn rate (1 h)', cell: ({ burn_rate }) => (typeof burn_rate === 'number' ? number(burn_rate) : '–'), isNumeric: true },
             { title: 'Bad', cell: ({ bad, total }) => `${count(bad)} of ${count(total)}`, isNumeric: true },
-            { title: 'Downtime', cell: ({ downtime_secs }) => (downtime_secs ? span(downtime_secs * 1000) : '–') },
             { title: 'Actions', cell: ({ name }) => canWrite && (<Action action={() => remove(name)} confirmText={`The counts of ${name} will be deleted.`}>Delete</Action>) },
           ]}
         />

@@ -9,12 +9,11 @@ use node_usage::{PeriodLength, UsageCalendar};
 const POINTS_MAX: u64 = 200;
 const STEP_MINUTES: [u64; 9] = [1, 5, 15, 30, 60, 120, 240, 360, 720];
 
-#[derive(Clone, Copy, Debug)]
 pub struct SloPeriod {
     pub from: Timestamp,
     /// Not later than now.
     pub to: Timestamp,
-    pub zone: &'static str,
+    pub calendar: UsageCalendar,
     pub has_burn_down: bool,
 }
 
@@ -22,7 +21,6 @@ impl SloPeriod {
     /// `None` if the parameters name no period. Both ends are rounded down to a time at which counts are stored.
     pub fn parse(params: &SloPeriodParams, objective: &Objective, now: Timestamp) -> Result<Option<Self>, String> {
         let calendar = UsageCalendar::new(params.time_zone.as_deref()).map_err(|error| error.to_string())?;
-        let zone = calendar.name();
         let window_before = |end: Timestamp| end.minus_millis(objective.window.as_millis() as u64);
         let (from, to) = match (&params.month, &params.from, &params.to) {
             (None, None, None) if !params.burn_down => return Ok(None),
@@ -31,7 +29,7 @@ impl SloPeriod {
                 return Ok(Some(Self {
                     from,
                     to: now.max(from),
-                    zone,
+                    calendar,
                     has_burn_down: true,
                 }));
             }
@@ -52,7 +50,7 @@ impl SloPeriod {
         let period = Self {
             from: rounded(from, now),
             to: if is_current { now } else { rounded(to, now) },
-            zone,
+            calendar,
             has_burn_down: params.burn_down,
         };
         if from >= to || from > now || period.from >= period.to && !is_current {
@@ -65,9 +63,9 @@ impl SloPeriod {
         Ok(Some(period))
     }
 
-    /// Both ends, and the points of the burn-down between them.
-    pub fn times(&self, now: Timestamp) -> Vec<Timestamp> {
-        let start = self.from.max(now.minus_millis(RETENTION_MS));
+    /// Both ends, and the points of the burn-down between them. There are no counts before `created`.
+    pub fn times(&self, created: Timestamp, now: Timestamp) -> Vec<Timestamp> {
+        let start = self.from.max(created).max(now.minus_millis(RETENTION_MS));
         let length = self.to.0.saturating_sub(start.0);
         let mut steps = STEP_MINUTES.into_iter().map(|minutes| minutes * MINUTE_MS);
         let step = steps.find(|step| *step >= resolution(start, now) && length / step <= POINTS_MAX);

@@ -5,7 +5,6 @@ use cluster::requests::usage::ReadSloTotals;
 use cluster::slo::history::{SloKey, SloTotals};
 use cluster::slo::{EventCounts, Objective};
 use node_api::slos::{SloBudgetPoint, SloMeasurement, SloPeriodPart, SloPeriodView, SloView};
-use node_base::rfc3339;
 
 use crate::view::STALE_AFTER_MS;
 use crate::SloPeriod;
@@ -30,7 +29,7 @@ impl<'a> PeriodReport<'a> {
         let (histories, measures) = overlapping
             .map(|(since, _, measures)| (history(Timestamp(since)), measures))
             .unzip();
-        let times = period.times(now);
+        let times = period.times(objective.created, now);
         Self {
             objective,
             period,
@@ -41,12 +40,12 @@ impl<'a> PeriodReport<'a> {
 
     /// Replaces the counts of the window in `view`. `totals` is the response to [`Self::request`].
     pub fn fill(&self, view: &mut SloView, totals: &[Vec<SloTotals>]) {
-        let (period, method, target) = (self.period, self.objective.budgeting_method, self.objective.target);
+        let (period, method, target) = (&self.period, self.objective.budgeting_method, self.objective.target);
         let (mut parts, mut gaps, mut covered_to) = (Vec::new(), Vec::new(), period.from.0);
         let (mut sum, mut down_ms) = (EventCounts::default(), 0);
         let mut cover = |from: u64, to: u64| {
             if from > covered_to + STALE_AFTER_MS {
-                gaps.push(format!("{} to {}", text(covered_to), text(from)));
+                gaps.push(format!("{} to {}", self.time_text(covered_to), self.time_text(from)));
             }
             covered_to = covered_to.max(to);
         };
@@ -61,8 +60,8 @@ impl<'a> PeriodReport<'a> {
             down_ms += last.since(*first).down_ms;
             parts.push(SloPeriodPart {
                 measurement: SloMeasurement {
-                    from: text(first.time_ms),
-                    to: text(last.time_ms),
+                    from: self.time_text(first.time_ms),
+                    to: self.time_text(last.time_ms),
                     measures: measures.clone(),
                 },
                 good: counts.good,
@@ -88,9 +87,9 @@ impl<'a> PeriodReport<'a> {
         (view.attainment, view.budget_remaining) = (sum.attainment(), sum.budget_remaining(target));
         view.downtime_secs = down_ms.div_ceil(1000);
         view.period = Some(SloPeriodView {
-            from: text(period.from.0),
-            to: text(period.to.0),
-            time_zone: period.zone.to_owned(),
+            from: self.time_text(period.from.0),
+            to: self.time_text(period.to.0),
+            time_zone: period.calendar.name().to_owned(),
             complete: gaps.is_empty(),
             parts,
             burn_down: self.burn_down(totals, sum.total()),
@@ -119,7 +118,7 @@ impl<'a> PeriodReport<'a> {
                 bad,
             };
             Some(SloBudgetPoint {
-                at: text(at.0.max(start)),
+                at: self.time_text(at.0.max(start)),
                 bad,
                 budget_remaining: counts.budget_remaining(self.objective.target)?,
             })
@@ -129,8 +128,8 @@ impl<'a> PeriodReport<'a> {
             .filter_map(point)
             .collect()
     }
-}
 
-fn text(time_ms: u64) -> String {
-    rfc3339::text(Timestamp(time_ms))
+    fn time_text(&self, time_ms: u64) -> String {
+        self.period.calendar.text(Timestamp(time_ms))
+    }
 }

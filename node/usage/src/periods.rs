@@ -84,7 +84,7 @@ impl UsageCalendar {
     }
 
     /// RFC 3339, with the zone's offset at that time.
-    pub(crate) fn text(&self, time: Timestamp) -> String {
+    pub fn text(&self, time: Timestamp) -> String {
         match self.offset_ms(time.0) / 60_000 {
             0 => rfc3339::text(time),
             minutes => {

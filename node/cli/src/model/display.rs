@@ -96,10 +96,16 @@ pub fn assignment(result: &ModelAssignment, is_removal: bool, is_standing: bool)
         (false, true) => "a model that they announced, or that an explicit or newer assignment gave them",
         (false, false) => "the model that they announced",
     };
+    // The cluster applies a standing assignment at the same time, and reaches some devices first.
+    let counts = if is_standing && !is_removal {
+        format!("{} have the model", changed + unchanged)
+    } else {
+        format!("{changed} changed, {unchanged} unchanged")
+    };
     output::line(&match (changed + unchanged, kept) {
         (0, 0) => "no device satisfies the condition".to_owned(),
-        (_, 0) => format!("devices: {changed} changed, {unchanged} unchanged"),
-        _ => format!("devices: {changed} changed, {unchanged} unchanged; {kept} keep {reason}"),
+        (_, 0) => format!("devices: {counts}"),
+        _ => format!("devices: {counts}; {kept} keep {reason}"),
     });
     match (is_removal, is_standing) {
         (true, _) => {}

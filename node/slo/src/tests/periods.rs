@@ -62,7 +62,7 @@ fn last_month_is_retained_until_the_end_of_this_one_in_every_zone() {
     let india = slo.report(json!({ "from": "2024-12", "to": "2025-01-01", "time_zone": "asia/kolkata" }));
     assert_eq!(
         india.unwrap().period.unwrap().parts[0].measurement.from,
-        "2024-11-30T18:30:00.000Z"
+        "2024-12-01T00:00:00.000+05:30"
     );
     let with_clock_change =
         slo.report(json!({ "from": "2024-11-03", "to": "2024-11-04", "time_zone": "America/Chicago" }));
