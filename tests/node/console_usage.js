@@ -11,6 +11,7 @@ run({
     const page = await signIn();
     await go(page, 'usage', 'Usage');
     await page.getByRole('cell', { name: '1,234' }).waitFor();
+    await page.getByText('1 active devices').waitFor();
     const acme = page.getByRole('cell', { name: 'acme' });
     assert.equal(await acme.count(), 0);
     await page.getByRole('combobox', { name: 'Time zone' }).selectOption('Australia/Eucla');

@@ -7,13 +7,10 @@ import { Code, ErrorMessage, LOADING, Panel, Placeholder, TextFilter } from '../
 import { Table } from '../ui/table';
 
 const ASSUMPTIONS = 'Based on the last seven days, built-in prices, default retention and a reference machine. `holdfast cost` accepts your own.';
-/** The node samples the traffic of a new fleet for 10 s. */
-const TIMEOUT_MS = 30_000;
-
 export function CostForecast({ headers }: { headers: Record<string, string> }) {
   const [devices, setDevices] = useQueryParam('devices');
   const [growth, setGrowth] = useQueryParam('growth');
-  const { body, problem, isLoading } = useQuery<Forecast>({ path: '/api/v1/usage/forecast', query: { devices, growth: growth.replace(/\s*%$/, ''), timeout_ms: TIMEOUT_MS }, headers });
+  const { body, problem, isLoading } = useQuery<Forecast>({ path: '/api/v1/usage/forecast', query: { devices, growth: growth.replace(/\s*%$/, '') }, headers });
   return (
     <Panel title="Cost forecast">
       <p className="bar">
