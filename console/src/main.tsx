@@ -1,6 +1,7 @@
 import './styles/base.css';
 import './styles/shell.css';
 import './styles/visuals.css';
+import './styles/device.css';
 
 import { createRoot } from 'react-dom/client';
 

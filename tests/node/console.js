@@ -107,9 +107,9 @@ const scenarios = {
     await page.getByText('3 devices').waitFor();
     await page.getByRole('link', { name: 'bench-2' }).click();
     await page.getByRole('heading', { level: 1, name: 'bench-2' }).waitFor();
-    assert.equal(await page.locator('img').count(), 0, 'markup in device data is rendered as text');
-
+    await page.getByRole('link', { name: 'Twin', exact: true }).click();
     await page.getByRole('button', { name: 'Edit Desired' }).click();
+    assert.equal(await page.locator('img').count(), 0, 'markup in device data is rendered as text');
     const text = page.getByRole('textbox', { name: 'desired as JSON' });
     await text.fill('{"interval": 10}');
     await api('PATCH', 'devices/bench-2/twin', { desired: { interval: 99 } });
@@ -234,7 +234,7 @@ const scenarios = {
     const page = await open();
     await page.goto(await link(made.token));
     await page.getByRole('heading', { name: 'Home' }).waitFor();
-    await go(page, 'devices/right-1', 'right-1');
+    await go(page, 'devices/right-1?show=twin', 'right-1');
     for (const name of ['Edit Tags', 'Delete', 'Disable']) {
       assert.equal(await page.getByRole('button', { name }).count(), 0, name);
     }

@@ -8,7 +8,7 @@ const { api, assertAccessibleAtBothWidths, click, go, run, signIn } = require('.
 run({
   async forms() {
     const page = await signIn();
-    await go(page, 'devices/pump', 'pump');
+    await go(page, 'devices/pump?show=twin', 'pump');
     await page.getByLabel('Report interval (s)').fill('1.5');
     await click(page, 'Save properties');
     await page.getByRole('alert').getByText(/desired\.interval/).waitFor();

@@ -131,7 +131,7 @@ async function longNumbers(page) {
   await raw('PATCH', 'devices/plant-1/twin', `{"tags":{"numbers":[${NUMBERS}],"iccid":${ICCID}}}`);
   const before = await raw('GET', 'devices/plant-1/twin');
   const tags = (twin) => /"tags":\{"iccid"[^}]*\}/.exec(twin)[0];
-  await go(page, 'devices/plant-1', 'plant-1');
+  await go(page, 'devices/plant-1?show=twin', 'plant-1');
   await click(page, 'Edit Tags');
   const text = page.getByRole('textbox', { name: 'tags as JSON' });
   await text.fill((await text.inputValue()).replace('plant', 'yard'));

@@ -13,7 +13,7 @@ const WARM_UP_MS = 330_000;
 const VIEWS = {
   dashboard: 'dashboards/model/dtmi:demo:Pump;1',
   'saved-dashboard': 'dashboards/operations',
-  device: 'devices/pump-003?show=telemetry&from=-24h',
+  device: 'devices/pump-003',
   alarms: 'alarms',
   cluster: 'cluster?from=-5m',
   home: '?from=-5m',

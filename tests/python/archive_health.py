@@ -55,6 +55,24 @@ def unread_damage(cluster: ErasureCluster) -> None:
     eventually("the archive is healthy", lambda: cluster.status()["state"] == "active" and not problems(cluster))
 
 
+def idle_failure(cluster: ErasureCluster) -> None:
+    """No flush is due that would notice the failure."""
+    worker = Path(cluster.scratch("worker"))
+    worker.symlink_to(Path(cluster.binary).with_name("holdfast-worker"))
+    cluster.environment["HOLDFAST_WORKER_PATH"] = str(worker)
+    archive_three_days(cluster, "1h")
+    store, aside = Path(cluster.scratch("archive")), Path(cluster.scratch("aside"))
+    for broken in (store, worker):
+        broken.rename(aside)
+        if broken == store:
+            store.touch()
+            assert cluster.status()["state"] == "failing"
+        eventually("it is a health issue", lambda: "archive" in problems(cluster))
+        broken.unlink(missing_ok=True)
+        aside.rename(broken)
+        eventually("the issue ends", lambda: not problems(cluster))
+
+
 def discarded_rollup(cluster: ErasureCluster) -> None:
     raw_files = archive_three_days(cluster, "1h")
     cluster.request("PUT", "/api/v1/retention-policies/default?confirm=true", b'{"rollups": [{"every": "1d"}]}')
@@ -94,7 +112,7 @@ def main() -> None:
     scenario, binary, directory, port = sys.argv[1:]
     cluster = ErasureCluster(binary, Path(directory, "cluster"), int(port), {})
     try:
-        {test.__name__: test for test in (unread_damage, discarded_rollup, stuck_erasure)}[scenario](cluster)
+        {test.__name__: test for test in (unread_damage, idle_failure, discarded_rollup, stuck_erasure)}[scenario](cluster)
     finally:
         cluster.down()
 

@@ -71,6 +71,11 @@ fn an_owner_does_the_main_tasks_and_a_viewer_only_reads() {
 }
 
 #[test]
+fn a_device_opens_on_its_alarms_and_readings() {
+    node::run(&DevCluster::up(1), "console_device.js", "overview");
+}
+
+#[test]
 fn the_demo_has_a_fleet_with_history_alarms_and_dashboards() {
     node::run(&DevCluster::shared(3), "console_demo.js", "demo");
 }

@@ -33,6 +33,11 @@ fn missing_and_damaged_files_are_reported_without_a_read() {
 }
 
 #[test]
+fn a_failing_archive_is_a_health_issue_while_it_is_idle() {
+    run_script("HOLDFAST_PYTHON", "archive_health.py", "idle_failure");
+}
+
+#[test]
 fn a_discarded_rollup_is_computed_again() {
     run_script("HOLDFAST_PYTHON", "archive_health.py", "discarded_rollup");
 }

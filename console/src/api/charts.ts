@@ -24,6 +24,6 @@ export const loadCharts = (apiRequest: ApiRequest, signal: AbortSignal) => inTur
 
 const load = (signal: AbortSignal, key: string) => loadCharts(JSON.parse(key) as ApiRequest, signal);
 
-/** Polls at most every `shortestMs`. `null` disables the query. */
-export const useCharts = (query: ChartRequest | null, range: TimeRange, shortestMs = POLL_MS): QueryResult<ChartList> =>
-  usePoll(query && JSON.stringify(chartRequest(query, range)), load, pollInterval(range, shortestMs));
+/** Polls every `everyMs`, or else at most every `shortestMs`, depending on the range. `null` disables the query. */
+export const useCharts = (query: ChartRequest | null, range: TimeRange, shortestMs = POLL_MS, everyMs?: number): QueryResult<ChartList> =>
+  usePoll(query && JSON.stringify(chartRequest(query, range)), load, everyMs ?? pollInterval(range, shortestMs));

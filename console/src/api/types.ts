@@ -99,7 +99,6 @@ export type RestoreState = Schemas['RestoreView'];
 export type RetentionPolicy = Schemas['RetentionPolicyView'];
 export type RouteStatus = Schemas['RouteView'];
 export type RuleTestResult = Schemas['TrialView'];
-export type SeriesList = Schemas['SeriesList'];
 export type Setting = Schemas['SharedSettingView'];
 export type SettingChange = Schemas['SettingChangeView'];
 export type SettingList = Schemas['SettingList'];

@@ -1,6 +1,6 @@
 /** Aligns the points of several series on one time axis. */
 
-import type { ChartView, SeriesList } from '../api/types';
+import type { ChartView } from '../api/types';
 import type { PlotData } from './plot';
 
 export interface Point {
@@ -36,9 +36,6 @@ function withGaps(points: Point[]): Map<number, Point | null> {
   });
   return byTime;
 }
-
-export const seriesPoints = ({ points }: SeriesList['series'][number], label: string): Point[] =>
-  points.map(({ at, avg, min, max }) => ({ label, at: Date.parse(at), value: avg, low: min, high: max }));
 
 /** The lines of a chart query. A line without a label gets `name`. The band spans the minimum and maximum readings. */
 export const chartLines = ({ lines }: ChartView, name = 'average', hasBand = true) =>

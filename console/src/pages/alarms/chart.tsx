@@ -1,19 +1,23 @@
 /** Charts of the telemetry values that a rule evaluates, for the devices of its alarms. */
 
 import { encodeSegment } from '../../api/client';
+import { useDeviceCharts } from '../../api/device-charts';
 import { useQuery } from '../../api/hooks';
 import { parseOrText } from '../../api/json';
-import type { Alarm, Page, Rule, SeriesList } from '../../api/types';
+import type { Alarm, Page, Rule } from '../../api/types';
 import { short } from '../../format';
 import type { TimeRange } from '../../time-range';
-import { bounds, pollInterval } from '../../time-range';
-import { Chart, NO_DATA } from '../../ui/chart';
+import { bounds } from '../../time-range';
+import { ErrorMessage } from '../../ui/basics';
+import { Chart, NO_DATA, Omissions } from '../../ui/chart';
 import { literal } from '../../ui/device-filter';
-import { seriesPoints, toLines } from '../../ui/lines';
+import { chartLines } from '../../ui/lines';
 import { emptyText } from '../../ui/table';
+import { fieldsIn } from './model';
 
 const DEVICES_MAX = 6;
-const FIELD = /\bbody\b(?:\.\w+|\."[^"]+"|\[[^\]]+\])*/g;
+const POINTS = 720;
+const POLL_MS = 15_000;
 const THRESHOLD = /^(\S+?)\s*[<>]=?\s*(-?[\d.]+)$/;
 
 /** The shortest usual range that includes the start of the alarm. */
@@ -23,34 +27,38 @@ export function AlarmCharts({ rule: name, alarms, range, chartsMax }: { rule: st
   const rule = useQuery<Rule>(name.includes('@') ? null : { path: `/api/v1/rules/${encodeSegment(name)}` }).body;
   const [first] = alarms;
   const expressions = [rule?.raise, ...Object.values(rule?.let ?? {}).map(String), ...Object.keys(first?.values ?? {})];
-  const fields = [...new Set(expressions.join(' ').match(FIELD))].slice(0, chartsMax);
+  const fields = fieldsIn(expressions).slice(0, chartsMax);
   const where = first?.group && rule?.per && `${rule.per} = ${literal(first.group)} OR ${rule.per} = ${literal(parseOrText(first.group))}`;
   const raisedWith = Object.entries(first?.values ?? {}).map(([name, value]) => `${name} = ${short(value)}`).join(', ');
   const members = useQuery<Page<{ id: string }>>(where ? { path: '/api/v1/devices', query: { where, select: 'id', limit: DEVICES_MAX } } : null);
   const all = first?.group ? (members.body?.items.map(({ id }) => id) ?? []) : [...new Set(alarms.map(({ device }) => device))];
-  const device = all.slice(0, DEVICES_MAX).sort();
-  const load = (time: string) => (fields.length > 0 && device.length > 0 ? { path: '/api/v1/telemetry-series', query: { device, value: fields, points: 720, time, ...range } } : null);
-  const measured = useQuery<SeriesList>(load('device'), pollInterval(range, 15_000));
-  // A device with a wrong clock has readings only by their time of arrival.
-  const stored = useQuery<SeriesList>(measured.body?.series.some(({ points }) => points.length === 0) ? load('stored') : null, pollInterval(range, 15_000));
-  const series = measured.body?.series.map((line, index) => (line.points.length > 0 ? line : (stored.body?.series[index] ?? line))) ?? [];
+  const devices = all.slice(0, DEVICES_MAX).sort();
+  const query = useDeviceCharts(fields.length > 0 && devices.length > 0 ? { devices, fields, group_by: 'device', points: POINTS } : null, range, POLL_MS);
   const [, compared, limit] = THRESHOLD.exec(rule?.raise ?? '') ?? [];
   if (fields.length === 0) return null;
   return (
     <div className="charts wide">
       {fields.map((field, index) => {
-        const lines = [...Map.groupBy(series, (line) => line.device).values()].flatMap((ofDevice) => ofDevice[index] ?? []);
+        const chart = query.body?.charts[index];
+        const notes = (
+          <>
+            <ErrorMessage problem={index === 0 ? (members.problem ?? query.problem) : undefined} />
+            {index === 0 && <Omissions list={query.body} />}
+            {chart && <Omissions list={query.body} field={chart.field.path} />}
+          </>
+        );
         return (
           <Chart
             key={field}
-            title={(lines[0]?.display_name ?? field) + (first?.group || all.length > device.length ? `, sample of the devices${first?.group ? ` in ${first.group}` : ''}` : '')}
-            unit={lines[0]?.unit ?? ''}
+            title={(chart?.field.display_name ?? field) + (first?.group || all.length > devices.length ? `, sample of the devices${first?.group ? ` in ${first.group}` : ''}` : '')}
+            unit={chart?.field.unit ?? ''}
             fitToData
             range={range}
             threshold={compared === field ? Number(limit) : undefined}
             periods={alarms.length === 1 ? alarms.map(({ since, ended_at }) => ({ label: 'alarm', from: Date.parse(since), to: ended_at ? Date.parse(ended_at) : null })) : []}
-            empty={emptyText(measured, NO_DATA)}
-            {...toLines(lines.flatMap((line) => seriesPoints(line, line.device)))}
+            empty={emptyText(query, NO_DATA)}
+            notes={notes}
+            {...(chart ? chartLines(chart) : { at: [], lines: [] })}
           >
             {compared !== field && (
               <small>

@@ -2,6 +2,7 @@
 
 import { SEVERITIES } from '../../api/counts';
 import type { Alarm } from '../../api/types';
+import { short } from '../../format';
 import { to } from '../../route';
 import type { Tone } from '../../ui/basics';
 
@@ -9,6 +10,8 @@ export const severityTone = (severity: string): Tone =>
   severity === 'critical' ? 'bad' : severity === 'warning' ? 'warn' : 'busy';
 
 export const alarmState = ({ state, shadow }: Alarm) => (shadow ? `${state}, shadow mode` : state);
+
+export const alarmValues = ({ values }: Alarm) => Object.entries(values).map(([name, value]) => `${name.replace(/^body\./, '')} ${short(value)}`).join(', ');
 
 /** `rules/new` by itself is the form for a new rule. */
 export const ruleLink = (name: string) => (name.startsWith('slo@') ? to(['slos']) : to(['rules', name], { existing: name === 'new' }));
@@ -20,3 +23,8 @@ export const byUrgency = (a: Alarm, b: Alarm) =>
   SEVERITIES.indexOf(a.severity) - SEVERITIES.indexOf(b.severity) ||
   Number(needsAttention(b)) - Number(needsAttention(a)) ||
   Date.parse(b.since) - Date.parse(a.since);
+
+const FIELD = /\bbody\b(?:\.\w+|\."[^"]+"|\[[^\]]+\])*/g;
+
+/** The telemetry fields that the expressions read. */
+export const fieldsIn = (expressions: (string | undefined)[]) => [...new Set(expressions.join(' ').match(FIELD))];

@@ -1,12 +1,11 @@
 /** A table of alarms. */
 
 import type { Alarm } from '../../api/types';
-import { short } from '../../format';
 import { to } from '../../route';
 import { Badge, RelativeTime } from '../../ui/basics';
 import type { Column } from '../../ui/table';
 import { Table } from '../../ui/table';
-import { alarmState, severityTone } from './model';
+import { alarmState, alarmValues, severityTone } from './model';
 
 const SEVERITY: Column<Alarm> = { title: 'Severity', cell: ({ severity }) => <Badge tone={severityTone(severity)}>{severity}</Badge> };
 const RULE: Column<Alarm> = { title: 'Rule', cell: ({ id, rule }) => <a href={to(['alarms', id])}>{rule}</a> };
@@ -14,7 +13,7 @@ const SOURCE: Column<Alarm> = { title: 'Source', cell: ({ device, group }) => gr
 const DETAILS: Column<Alarm>[] = [
   { title: 'State', cell: alarmState },
   { title: 'Since', cell: ({ since }) => <RelativeTime at={since} /> },
-  { title: 'Values', cell: ({ values }) => Object.entries(values).map(([name, value]) => `${name.replace(/^body\./, '')} ${short(value)}`).join(', ') },
+  { title: 'Values', cell: alarmValues },
 ];
 
 interface Props {
