@@ -16,6 +16,8 @@ use crate::{counted, duration_text, omission, time_text, ChartError};
 
 /// With more paths, a cheaper scan first finds those that the devices send.
 const SUMMARIZED_PATHS_MAX: usize = 16;
+/// Each path without a column parses every payload again.
+const UNSTORED_PATHS_MAX: usize = 100;
 const FIELDS_MAX: usize = 2_000;
 
 /// Also returns the devices that have values but are not selected, if those are known.
@@ -121,8 +123,15 @@ impl ChartBuilder<'_> {
         if !query.names_devices() && !members.catalog.models.is_empty() {
             return Ok((fields, None));
         }
-        let mut paths = members.sampled_paths.clone();
-        paths.extend(self.source.paths(query.names_devices()));
+        let mut paths = BTreeSet::from_iter(self.source.paths(query.names_devices()));
+        let unstored = Vec::from_iter(
+            members
+                .sampled_paths
+                .difference(&paths)
+                .take(UNSTORED_PATHS_MAX)
+                .cloned(),
+        );
+        paths.extend(unstored);
         let paths = Vec::from_iter(paths);
         let is_full = paths.len() <= SUMMARIZED_PATHS_MAX && !query.page.is_empty();
         let (paths, rows) = if is_full {
