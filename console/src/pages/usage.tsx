@@ -67,8 +67,10 @@ export function Usage() {
       </Panel>
       {steps && (
         <Panel title={by === 'hour' ? 'Hours' : 'Days'} headerActions={<Action action={save(by)}><Download /> CSV by {by}</Action>}>
-          <Chart title={`Messages per ${by}`} unit="" range={shown} at={steps.map(({ at }) => at)} lines={[{ label: 'Messages', values: steps.map(({ messages }) => messages) }]} />
-          <Chart title={`Active devices per ${by}`} unit="" range={shown} at={steps.map(({ at }) => at)} lines={[{ label: 'Active devices', values: steps.map(({ active }) => active) }]} />
+          <div className="charts wide">
+            <Chart title={`Messages per ${by}`} unit="" range={shown} at={steps.map(({ at }) => at)} lines={[{ label: 'Messages', values: steps.map(({ messages }) => messages) }]} />
+            <Chart title={`Active devices per ${by}`} unit="" range={shown} at={steps.map(({ at }) => at)} lines={[{ label: 'Active devices', values: steps.map(({ active }) => active) }]} />
+          </div>
         </Panel>
       )}
       <ChattyDevices />
