@@ -111,8 +111,9 @@ def stuck_erasure(cluster: ErasureCluster) -> None:
 def main() -> None:
     scenario, binary, directory, port = sys.argv[1:]
     cluster = ErasureCluster(binary, Path(directory, "cluster"), int(port), {})
+    tests = (unread_damage, idle_failure, discarded_rollup, stuck_erasure)
     try:
-        {test.__name__: test for test in (unread_damage, idle_failure, discarded_rollup, stuck_erasure)}[scenario](cluster)
+        {test.__name__: test for test in tests}[scenario](cluster)
     finally:
         cluster.down()
 
