@@ -89,9 +89,9 @@ def fields(cluster: Stamp, _: Stamp) -> None:
         assert sensors["fields"][0]["unit"] == "%RH"
         api(cluster, "POST", "archive/flush")
     # The fields beyond the device's share have no column.
-    store(cluster, "gateway", [{"rssi": {f"b{n}": n for n in range(600)}}])
-    wide = charts(cluster, devices=["gateway"], offset=554, limit=1, points=0)
-    assert (len(wide["fields"]), kinds(wide), len(values(wide))) == (600, ["fields"], 1), wide["omissions"]
+    store(cluster, "gateway", [{"rssi": {f"b{n}": n for n in range(560)}}])
+    wide = charts(cluster, devices=["gateway"], offset=500, limit=1, points=0)
+    assert (len(wide["fields"]), kinds(wide), len(values(wide))) == (560, ["fields"], 1), wide["omissions"]
     api(cluster, "POST", "tenants", {"name": "acme"})
     assert cluster.request("POST", "/api/v1/charts", {"devices": ["a"]}, "acme")["charts"] == []
 
