@@ -6,8 +6,7 @@ use actors::wire::duration;
 use serde::{Deserialize, Serialize};
 
 use super::history::RETENTION_MS;
-use super::{BudgetingMethod, Objective};
-use crate::catalog::DefinitionKind;
+use super::{BudgetingMethod, Objective, DEFINITION_BYTES_MAX};
 
 const EARLIER_MAX: usize = 32;
 /// Precedes `since` in the name of each history but the first. The name of an SLO cannot contain it.
@@ -51,8 +50,8 @@ impl Objective {
                 measures: previous.measures(),
             });
         }
-        let (bytes_max, mut dropped) = (DefinitionKind::Slo.properties().bytes_max, Vec::new());
-        while self.earlier.len() > EARLIER_MAX || self.to_json().to_string().len() > bytes_max {
+        let mut dropped = Vec::new();
+        while self.earlier.len() > EARLIER_MAX || self.to_json().to_string().len() > DEFINITION_BYTES_MAX {
             let shortest = (0..self.earlier.len()).min_by_key(|at| self.earlier[*at].until - self.earlier[*at].since);
             let Some(at) = shortest else { break };
             dropped.push(self.earlier.remove(at));

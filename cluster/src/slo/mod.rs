@@ -16,3 +16,5 @@ pub use status::{BurnLevel, BurnRule, SloStatus};
 
 /// Stores the history of all SLOs. Unlike the catalog, a shard is replicated to standbys entry by entry.
 pub const HISTORY_SHARD: actors::id::ShardId = actors::id::ShardId(0);
+/// Of an SLO's stored definition.
+pub const DEFINITION_BYTES_MAX: usize = 16 << 10;

@@ -5,13 +5,15 @@ use std::net::SocketAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use actors::id::{DeviceId, DeviceKey, ShardId, ShardMap};
+use actors::id::{DeviceId, DeviceKey, ShardId, ShardMap, TenantId};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 /// The device id of the listener probe. From any other address, it is an ordinary id.
 pub const PROBE_DEVICE: &str = "holdfast-probe";
+/// The ids of tenants begin at 1.
+const NO_TENANT: TenantId = TenantId(0);
 /// A listener may accept a connection after the probe has given up, so earlier addresses are kept.
 const SOURCES_MAX: usize = 8;
 /// Changes of the result that are kept for each subject.
@@ -100,7 +102,7 @@ impl ProbeState {
             let mut keys = BTreeMap::new();
             for number in 0_u64.. {
                 let device = DeviceId::parse(&format!("{PROBE_DEVICE}-{number}")).expect("a valid id");
-                let key = DeviceKey::new(crate::audit::CLUSTER, device);
+                let key = DeviceKey::new(NO_TENANT, device);
                 keys.entry(map.shard_of(&key)).or_insert(key);
                 if keys.len() == map.shards().len() {
                     break;

@@ -95,7 +95,7 @@ impl DefinitionKind {
             Self::ModelSettings => ("model settings", Level::MODEL_ADOPTION, 1_000, 1 << 10),
             Self::ModelAssignment => ("model assignment", Level::MODEL_ADOPTION, 100, 16 << 10),
             Self::Decoder => ("decoder", Level::INSIGHT, 32, 256 << 10),
-            Self::Slo => ("slo", Level::METERING, 20, 16 << 10),
+            Self::Slo => ("slo", Level::METERING, 20, crate::slo::DEFINITION_BYTES_MAX),
             Self::Dashboard => ("dashboard", Level::DASHBOARDS, 100, 64 << 10),
             Self::Settings => ("settings", Level::SETTINGS, 1, 256 << 10),
             Self::NodeSettings => ("node settings", Level::SETTINGS, 1_024, 1 << 20),
