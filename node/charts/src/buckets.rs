@@ -36,7 +36,7 @@ impl ChartBuckets {
         self.step_ms % DAY_MS == 0
     }
 
-    /// Whether no rollup bucket of this width lies in two of the buckets.
+    /// Whether no rollup bucket of this width spans two of the buckets.
     pub fn is_aligned_to(&self, width_ms: i64) -> bool {
         self.starts.iter().all(|start| start % width_ms == 0) && self.step_ms % width_ms == 0
     }

@@ -225,7 +225,7 @@ fn register(
         .map(|registration| AdmittedClient::Registration(Box::new(registration)))
 }
 
-/// Sends a CONNACK in the client's protocol version to a client for which the node has no room.
+/// Sends a CONNACK in the client's protocol version to a client that exceeds the connection limit.
 pub async fn reject_unadmitted(
     shared: &GatewayContext,
     socket: &mut Socket<ClientStream>,

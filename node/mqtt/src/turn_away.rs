@@ -1,4 +1,4 @@
-//! Turns away the clients for which the node has no room, and counts them for the ingest SLOs of their tenants.
+//! Turns away the clients that exceed the connection limit, and counts them for the ingest SLOs of their tenants.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

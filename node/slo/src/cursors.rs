@@ -16,7 +16,7 @@ const ABSENT_MAX: usize = 64;
 pub enum HeadValue {
     /// The time up to which overdue deliveries are counted.
     OverdueUntil = 1,
-    /// Bad events that stand for messages which devices may still send.
+    /// Bad events that represent messages which devices may still send.
     Anticipated = 2,
     /// Good events that turned out to be late, and that later good events must make up for.
     Revoked = 3,

@@ -6,7 +6,7 @@ import type { JsonObject, Page } from '../../api/types';
 import { leaves, pick } from '../../ui/device-filter';
 import { isLatitude, isLongitude } from '../sql/result';
 
-/** Stands for the devices that have no model. */
+/** Represents the devices that have no model. */
 export const NO_MODEL = 'none';
 export const ANY_MODEL = '';
 /** As many as there are colours. */

@@ -246,7 +246,7 @@ impl ScanStatement<'_> {
     fn table(&self) -> (String, Vec<String>) {
         let (table, fixed, time) = match self.piece.rollup_ms {
             Some(width) => {
-                // A rollup bucket that lies in two buckets counts in that of its first reading.
+                // A rollup bucket that spans two buckets counts in that of its first reading.
                 let is_aligned = self.scan.buckets.is_none_or(|buckets| buckets.is_aligned_to(width));
                 let fixed = "t.field, t.count, t.sum, t.min, t.max, t.last, t.last_time";
                 let time = if is_aligned { "bucket" } else { "first_time" };
