@@ -30,7 +30,7 @@ pub fn field_of(component: &str, path: &[String]) -> Vec<String> {
 pub fn has_values(field: &[String], component: &str, path: &[String]) -> bool {
     match (field, path) {
         _ if component.is_empty() => field == path,
-        ([full], [name]) if full.strip_prefix(component) == Some(name.as_str()) => true,
+        ([full], [name]) if !is_part(component) && full.strip_prefix(component) == Some(name.as_str()) => true,
         _ => field == field_of(component, path),
     }
 }
