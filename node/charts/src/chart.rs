@@ -216,7 +216,12 @@ impl ChartBuilder<'_> {
     /// One for each chart, or one for all.
     fn layouts<'r>(&self, summaries: &[FieldSummary<'r>]) -> Vec<LineLayout<'r>> {
         let (query, all) = (self.query, summaries.iter());
+        let is_limited = |summary: &FieldSummary<'r>| summary.devices.len() > query.lines;
         match query.grouping {
+            // A row of a table, or a position on a map, needs all values of the same device.
+            ChartGrouping::Device if !query.has_points() && summaries.first().is_some_and(is_limited) => {
+                vec![LineLayout::of_devices(query, &summaries[0])]
+            }
             ChartGrouping::Device => all.map(|summary| LineLayout::of_devices(query, summary)).collect(),
             ChartGrouping::None if query.names_devices() && self.members.groups.len() == 1 => {
                 all.map(|summary| LineLayout::of_sources(query, summary)).collect()

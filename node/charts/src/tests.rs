@@ -123,6 +123,13 @@ fn the_limit_omits_lines_and_keeps_the_peak_and_the_newest_time() {
 }
 
 #[test]
+fn a_limited_map_has_both_coordinates_of_the_same_devices() {
+    let rows = [("a", 1), ("b", 2), ("c", 3)].map(|(id, n)| row(id, 1, &json!({ "lat": n, "lon": -n })));
+    let list = charts(json!({ "group_by": "device", "points": 0, "lines": 1 }), &rows);
+    assert_eq!(values(&list), "lat/c=3 lon/c=-3");
+}
+
+#[test]
 fn a_total_has_each_device_once_with_its_latest_value() {
     let rows = [("a", 1, 10), ("b", 1, 1), ("a", 3, 30), ("a", 3, 40), ("a", 2, 20)];
     let rows = rows.map(|(device, hour, power)| row(device, hour, &json!({ "power": power })));
