@@ -35,7 +35,9 @@ impl TelemetryColumns {
     }
 
     pub fn is_rolled_up(&self, path: &[String]) -> bool {
-        !self.has_old_rows && self.of(path).all(|column| column.rollup_field().is_some())
+        // Rollups have only the first items of an array.
+        let is_item = path.iter().any(|step| is_in_array(step));
+        !self.has_old_rows && !is_item && self.of(path).all(|column| column.rollup_field().is_some())
     }
 
     pub fn rollup_field(&self, path: &[String]) -> String {
@@ -104,10 +106,9 @@ impl TelemetryColumns {
             path: path.to_vec(),
             kind: FieldType::Number,
         };
-        let is_in_array = |step: &String| is_subscript(step) || step.parse::<u32>().is_ok();
         let is_dropped = self.schema.dropped.iter().any(|column| column.field.path == path);
         let is_unstored = self.schema.unstored.covers(&field) || !field.fits_a_column();
-        is_unstored || is_dropped || self.schema.has_overflowed || path.iter().any(is_in_array)
+        is_unstored || is_dropped || self.schema.has_overflowed || path.iter().any(|step| is_in_array(step))
     }
 
     fn payload_text(&self, path: &[String]) -> String {
@@ -140,6 +141,10 @@ fn coalesce(sources: &[String]) -> Option<String> {
         [only] => Some(only.clone()),
         _ => Some(format!("coalesce({})", sources.join(", "))),
     }
+}
+
+fn is_in_array(step: &str) -> bool {
+    is_subscript(step) || step.parse::<u32>().is_ok()
 }
 
 fn is_subscript(step: &str) -> bool {
