@@ -88,6 +88,10 @@ def fields(cluster: Stamp, _: Stamp) -> None:
         assert values(sensors) == {"rh/urn:dev:1:": 1, "rh/urn:dev:3:": 3}
         assert sensors["fields"][0]["unit"] == "%RH"
         api(cluster, "POST", "archive/flush")
+    cluster.request("PUT", "/devices/b/modules/m?api-version=2021-04-12", {"deviceId": "b", "moduleId": "m"})
+    api(cluster, "POST", "devices/b%2Fmodules%2Fm/telemetry/batch", [{"body": {"w": 5}}])
+    assert kinds(charts(cluster, model=room, fields=["body.w"])) == ["lines"]
+    assert values(charts(cluster, fields=["body.w"], group_by="tags.site")) == {"w/(modules)": 5}
     # The fields beyond the device's share have no column.
     store(cluster, "gateway", [{"rssi": {f"b{n}": n for n in range(560)}}])
     wide = charts(cluster, devices=["gateway"], offset=500, limit=1, points=0)

@@ -71,6 +71,12 @@ impl<'a> ChartService<'a> {
     async fn query_sql(self, query: &ChartQuery, members: &ChartMembers) -> Result<ChartList, ChartError> {
         let source = ChartSource::Sql(Box::new(SqlSource::open(self, query).await?));
         let (mut list, others) = chart::build(&source, query, members).await?;
+        if let modules @ 1.. = others.iter().flatten().filter(|id| members.has_module(id)).count() {
+            let modules = counted(modules as u64, "module");
+            let message =
+                format!("The readings of {modules} of these devices are omitted, because each has its own twin.");
+            list.omissions.push(omission(ChartOmissionKind::Lines, None, message));
+        }
         let deleted = match others {
             Some(others) if others.is_empty() => Some(0),
             Some(others) => members::count_deleted(self.client, others).await?,

@@ -28,6 +28,7 @@ const SAMPLED_MESSAGES: u32 = 20;
 const SAMPLED_PATHS_MAX: usize = 1_000;
 const NOT_SET: &str = "(not set)";
 const DELETED: &str = "(deleted)";
+const MODULES: &str = "(modules)";
 
 #[derive(Default)]
 pub struct ChartMembers {
@@ -83,7 +84,14 @@ impl ChartMembers {
     /// `None` for a device that is not selected.
     pub fn group(&self, device: &str) -> Option<&str> {
         let listed = self.groups.get(device).map(String::as_str);
-        listed.or(self.includes_all.then_some(DELETED))
+        let unlisted = if device.contains('/') { MODULES } else { DELETED };
+        listed.or(self.includes_all.then_some(unlisted))
+    }
+
+    /// Whether the id is that of a module of a selected device.
+    pub fn has_module(&self, id: &str) -> bool {
+        id.split_once('/')
+            .is_some_and(|(device, _)| self.groups.contains_key(device))
     }
 
     fn sample(&mut self, payloads: Vec<DecodedPayload>) {
