@@ -129,6 +129,17 @@ def history(cluster: Stamp, _: Stamp) -> None:
     assert sql(cluster, "SELECT count(*) FROM telemetry") == [[len(readings) // 2]]
 
 
+def short_retention(cluster: Stamp, _: Stamp) -> None:
+    cluster.create(shards=1)
+    policy = {"keep": "0s", "rollups": [{"every": "1h", "keep": "50d"}]}
+    api(cluster, "PUT", "retention-policies/default?confirm=true", policy)
+    store(cluster, "a", [{"t": 1, "volt": "3.5"}, {"t": 3}])
+    for step in ("flush", "compact"):
+        api(cluster, "POST", f"archive/{step}")
+        fleet = charts(cluster, fields=["body.volt"])
+        assert (values(fleet), kinds(fleet)) == ({}, ["history"]), fleet
+
+
 def without_worker(cluster: Stamp, _: Stamp) -> None:
     alone = cluster.directory.parent / "holdfast"
     try:
@@ -144,4 +155,4 @@ def without_worker(cluster: Stamp, _: Stamp) -> None:
 
 
 if __name__ == "__main__":
-    run_scenario([fields, history, without_worker], sys.argv[1:])
+    run_scenario([fields, history, short_retention, without_worker], sys.argv[1:])

@@ -13,6 +13,11 @@ fn days_and_totals_are_the_same_in_messages_and_rollups() {
 }
 
 #[test]
+fn expired_messages_are_drawn_or_reported() {
+    run_script("HOLDFAST_PYTHON", "charts.py", "short_retention");
+}
+
+#[test]
 fn a_named_device_has_charts_without_the_worker() {
     run_script("HOLDFAST_PYTHON", "charts.py", "without_worker");
 }

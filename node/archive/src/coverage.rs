@@ -23,6 +23,8 @@ pub struct RangeCoverage {
     pub has_mixed_rollups: bool,
     /// The policies that keep neither messages nor rollups for the whole range, with their longest retention.
     pub expiring_policies: Vec<(String, u64)>,
+    /// Whether a policy does not keep its messages for the whole range.
+    pub has_expiring_messages: bool,
 }
 
 impl TableSnapshot {
@@ -35,9 +37,11 @@ impl TableSnapshot {
                 .filter(|file| !self.deletions.hides_file(file)),
         );
         let raw = files.iter().filter(|file| file.every_ms.is_none());
+        let age_ms = now_ms.saturating_sub(times.start as u64);
         let mut coverage = RangeCoverage {
             message_values: raw.map(|file| file.stats.values).sum(),
-            expiring_policies: self.policies.expiring_within(now_ms.saturating_sub(times.start as u64)),
+            expiring_policies: self.policies.expiring_within(age_ms),
+            has_expiring_messages: self.policies.expires_messages_within(age_ms),
             has_mixed_rollups: files.iter().any(|file| is_mixed_rollup(file)),
             ..RangeCoverage::default()
         };

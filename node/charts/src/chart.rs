@@ -83,7 +83,9 @@ pub async fn build(
             lowest,
         });
     }
-    list.omissions.extend(builder.rollup_omission(&drawn));
+    let rollup_omission = builder.rollup_omission(&drawn);
+    list.omissions
+        .extend(rollup_omission.or_else(|| builder.expired_text_omission(&drawn)));
     if page.len() < all.len() {
         let message = format!(
             "Only {} of {} have a chart.",
@@ -266,6 +268,14 @@ impl ChartBuilder<'_> {
             components: (!is_by_device).then_some(&components[..]),
         };
         self.plan.read(self.source, scan).await
+    }
+
+    /// For values that leave no trace in the rollups when their messages expire.
+    fn expired_text_omission(&self, paths: &[StoredPath]) -> Option<ChartOmission> {
+        let coverage = self.source.coverage()?;
+        let is_affected = coverage.has_expiring_messages && paths.iter().any(|path| !self.source.is_rolled_up(path));
+        let message = "Booleans and numbers sent as text have no rollups, so those of expired messages are missing.";
+        is_affected.then(|| omission(ChartOmissionKind::History, None, message.to_owned()))
     }
 
     fn rollup_omission(&self, paths: &[StoredPath]) -> Option<ChartOmission> {

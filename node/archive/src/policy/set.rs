@@ -178,6 +178,11 @@ impl PolicySet {
         expiring.map(|policy| (policy.name.clone(), longest(policy))).collect()
     }
 
+    /// Whether a policy keeps its messages for less than `age_ms`.
+    pub fn expires_messages_within(&self, age_ms: u64) -> bool {
+        self.policies.iter().any(|policy| policy.keep_ms < age_ms)
+    }
+
     pub fn rollup_widths(&self) -> impl Iterator<Item = u64> + '_ {
         self.policies.iter().flat_map(|policy| policy.rollups.keys().copied())
     }
