@@ -138,6 +138,8 @@ def short_retention(cluster: Stamp, _: Stamp) -> None:
         api(cluster, "POST", f"archive/{step}")
         fleet = charts(cluster, fields=["body.volt"])
         assert (values(fleet), kinds(fleet)) == ({}, ["history"]), fleet
+        device = charts(cluster, devices=["a"], **{"from": "-15m"})
+        assert (values(device), kinds(device)) == ({"t/": 2, "volt/": 3.5}, []), device
 
 
 def without_worker(cluster: Stamp, _: Stamp) -> None:

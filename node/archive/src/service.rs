@@ -253,6 +253,19 @@ impl Archive {
         Ok(rows)
     }
 
+    /// Whether one of the records is older than its policy keeps messages in the archive.
+    pub fn has_expired(&self, tenant: TenantId, records: Vec<TelemetryRecord>) -> Result<bool> {
+        let archive = self.tenant(tenant)?;
+        let (policies, now_ms, mut has_expired) = (archive.policies()?, archive.now_ms(), false);
+        for record in records {
+            policies.expand(record, |message| {
+                let age_ms = now_ms.saturating_sub(message.row.time as u64);
+                has_expired |= age_ms >= policies.at(message.policy).keep_ms(None);
+            });
+        }
+        Ok(has_expired)
+    }
+
     /// All telemetry that was acknowledged before the call.
     pub async fn snapshot(&self, tenant: TenantId) -> Result<TableSnapshot> {
         TableSnapshot::take(self.tenant(tenant)?).await

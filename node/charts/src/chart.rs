@@ -20,12 +20,27 @@ const SUMMARIZED_PATHS_MAX: usize = 16;
 const UNSTORED_PATHS_MAX: usize = 100;
 const FIELDS_MAX: usize = 2_000;
 
-/// Also returns the devices that have values but are not selected, if those are known.
+pub struct BuiltCharts {
+    pub list: ChartList,
+    /// The devices that have values but are not selected, if those are known.
+    pub others: Option<BTreeSet<String>>,
+    /// The number of readings of each field that has a chart.
+    readings: BTreeMap<Vec<String>, u64>,
+}
+
+impl BuiltCharts {
+    /// Whether no field has fewer readings than in `other`.
+    pub fn covers(&self, other: &Self) -> bool {
+        let own = |field: &Vec<String>| self.readings.get(field).copied().unwrap_or(0);
+        other.readings.iter().all(|(field, count)| own(field) >= *count)
+    }
+}
+
 pub async fn build(
     source: &ChartSource<'_>,
     query: &ChartQuery,
     members: &ChartMembers,
-) -> Result<(ChartList, Option<BTreeSet<String>>), ChartError> {
+) -> Result<BuiltCharts, ChartError> {
     // A total needs a row for each device and bucket.
     let series = if query.is_total() {
         members.groups.len() * (query.fields.len().max(1) + 1)
@@ -98,7 +113,16 @@ pub async fn build(
     list.streams = streams.into_iter().map(str::to_owned).collect();
     let others = summaries.iter().flat_map(|summary| &summary.others);
     let others = others.map(|id| (*id).to_owned());
-    Ok((list, (!builder.has_skipped_others).then(|| others.collect())))
+    let readings = summaries.iter().map(|summary| {
+        let count: u64 = summary.devices.values().map(|stats| stats.count).sum();
+        (summary.path.to_vec(), count)
+    });
+    let built = BuiltCharts {
+        list,
+        others: (!builder.has_skipped_others).then(|| others.collect()),
+        readings: readings.collect(),
+    };
+    Ok(built)
 }
 
 struct ChartBuilder<'a> {

@@ -1,7 +1,8 @@
 //! The query behind every telemetry chart (`docs/adr/0150`).
 //!
 //! A query *scans* the readings twice: by device, to rank lines and find extremes, and then by line and bucket. The
-//! scans run as SQL over shards, archive and rollups. If SQL is unavailable, named devices are read from their shards.
+//! scans run as SQL over shards, archive and rollups. If SQL is unavailable, named devices are read from their shards,
+//! and also if those retain more than the archive.
 
 mod buckets;
 mod chart;
@@ -23,6 +24,7 @@ use node_archive::{Archive, ArchiveError};
 use node_backend::{TenantCallError, TenantClient};
 use node_sql::{SqlError, SqlErrorKind, SqlService};
 
+use crate::chart::BuiltCharts;
 use crate::members::ChartMembers;
 pub use crate::query::{ChartQuery, ChartRange, DeviceSelection};
 use crate::scan::ChartSource;
@@ -63,14 +65,32 @@ impl<'a> ChartService<'a> {
                     result => return result,
                 }
             }
-            let readings = ShardReadings::load(self, query, &members, &reason).await?;
-            Ok(chart::build(&ChartSource::Shards(readings), query, &members).await?.0)
+            Ok(self.query_shards(query, &members, &reason).await?.list)
         })
+    }
+
+    async fn query_shards(
+        self,
+        query: &ChartQuery,
+        members: &ChartMembers,
+        reason: &str,
+    ) -> Result<BuiltCharts, ChartError> {
+        let source = ChartSource::Shards(ShardReadings::load(self, query, members, reason).await?);
+        chart::build(&source, query, members).await
     }
 
     async fn query_sql(self, query: &ChartQuery, members: &ChartMembers) -> Result<ChartList, ChartError> {
         let source = ChartSource::Sql(Box::new(SqlSource::open(self, query).await?));
-        let (mut list, others) = chart::build(&source, query, members).await?;
+        let built = chart::build(&source, query, members).await?;
+        let may_have_expired = source.coverage().is_some_and(|it| it.has_expiring_messages);
+        if may_have_expired && shards::outlive_archive(self, query, members).await? {
+            match self.query_shards(query, members, "they have expired").await {
+                Ok(retained) if retained.covers(&built) => return Ok(retained.list),
+                Ok(_) | Err(ChartError::TooLarge) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        let (mut list, others) = (built.list, built.others);
         if let modules @ 1.. = others.iter().flatten().filter(|id| members.has_module(id)).count() {
             let modules = counted(modules as u64, "module");
             let message =

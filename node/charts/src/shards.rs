@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use actors::device::DeviceView;
 use actors::feed::TelemetryRecord;
 use actors::id::DeviceKey;
-use cluster::api::TelemetryQuery;
+use cluster::api::{TelemetryQuery, TelemetryRow};
 use node_api::charts::{ChartOmission, ChartOmissionKind, ChartTime};
 use serde_json::Value;
 use worker_protocol::row::MessageRow;
@@ -18,6 +18,8 @@ use crate::scan::{RowKey, Scan, ScanKeys, ScanRow, StoredPath, ValueStats};
 use crate::{omission, time_text, ChartError, ChartService};
 
 const PAGE_ROWS: u32 = 1_000;
+/// The oldest messages of a range that are checked for expiry.
+const CHECKED_ROWS: u32 = 100;
 const MESSAGES_MAX: usize = 2_000_000;
 /// Each takes 24 bytes.
 const VALUES_MAX: usize = 6_000_000;
@@ -82,26 +84,15 @@ impl ShardReadings {
     ) -> Result<Option<(u64, i64)>, ChartError> {
         let (client, mut first) = (service.client, None);
         let device = DeviceKey::new(client.tenant, view.id.clone());
-        let mut next = TelemetryQuery {
-            after_seq: 0,
-            from: Some(query.range.from.minus_millis(CLOCK_AHEAD_MS as u64)),
-            to: None,
-            limit: PAGE_ROWS,
-        };
+        let mut next = first_page(query, PAGE_ROWS);
         loop {
             let page = renewed(client).telemetry(&device, next.clone()).await?;
             first = first.or(page.rows.first().map(|row| (row.seq, row.enqueued_at.0 as i64)));
             *messages += page.rows.len();
-            let records = page.rows.into_iter().map(|row| TelemetryRecord {
-                device: view.id.clone(),
-                seq: row.seq,
-                at: row.enqueued_at,
-                term: 0,
-                index: 0,
-                will: row.will,
-                telemetry: row.telemetry,
-            });
-            self.add(query, &service.archive.message_rows(client.tenant, records.collect())?);
+            self.add(
+                query,
+                &service.archive.message_rows(client.tenant, records(view, page.rows))?,
+            );
             if *messages > MESSAGES_MAX || self.values > VALUES_MAX {
                 return Err(ChartError::TooLarge);
             }
@@ -202,6 +193,47 @@ impl ShardReadings {
         }
         self.positions.get(path).copied()
     }
+}
+
+/// Whether the shards retain messages of the range that have expired in the archive.
+pub async fn outlive_archive(
+    service: ChartService<'_>,
+    query: &ChartQuery,
+    members: &ChartMembers,
+) -> Result<bool, ChartError> {
+    let client = service.client;
+    for view in &members.views {
+        let device = DeviceKey::new(client.tenant, view.id.clone());
+        let page = renewed(client)
+            .telemetry(&device, first_page(query, CHECKED_ROWS))
+            .await?;
+        if service.archive.has_expired(client.tenant, records(view, page.rows))? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+fn first_page(query: &ChartQuery, limit: u32) -> TelemetryQuery {
+    TelemetryQuery {
+        after_seq: 0,
+        from: Some(query.range.from.minus_millis(CLOCK_AHEAD_MS as u64)),
+        to: None,
+        limit,
+    }
+}
+
+fn records(view: &DeviceView, rows: Vec<TelemetryRow>) -> Vec<TelemetryRecord> {
+    let record = |row: TelemetryRow| TelemetryRecord {
+        device: view.id.clone(),
+        seq: row.seq,
+        at: row.enqueued_at,
+        term: 0,
+        index: 0,
+        will: row.will,
+        telemetry: row.telemetry,
+    };
+    rows.into_iter().map(record).collect()
 }
 
 /// Booleans are 0 and 1, and a text that is no number is NaN.

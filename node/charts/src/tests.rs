@@ -53,7 +53,7 @@ fn charts(request: Value, rows: &[MessageRow]) -> ChartList {
     let source = ChartSource::Shards(readings);
     futures::executor::block_on(crate::chart::build(&source, &query, &members))
         .unwrap()
-        .0
+        .list
 }
 
 /// Each line as `title/label=value`.
