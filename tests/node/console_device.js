@@ -36,8 +36,8 @@ async function healthyDevice(page) {
   const others = Object.fromEntries([...'abcdefg'].map((name, n) => [name, n]));
   // The reading that is stored last is not the newest.
   await api('POST', 'devices/pump/telemetry/batch', [
-    { body: { t: 21.25, vibration: 1, mode: MARKUP, running: true, ...others }, device_time: ago(310_000) },
-    { body: { t: 19, mode: 'old' }, device_time: ago(600_000) },
+    { body: { t: 21.25, vibration: 1, mode: MARKUP, running: true, fw: '1.10', gear: 'auto', ...others }, device_time: ago(310_000) },
+    { body: { t: 19, mode: 'old', gear: '1' }, device_time: ago(600_000) },
   ]);
   await connect('pump');
   await go(page, 'devices/pump', 'pump');
@@ -47,6 +47,8 @@ async function healthyDevice(page) {
   await reading(page, 'Bearing temperature').getByText('5 min ago').waitFor();
   await reading(page, 'mode').getByText(MARKUP).waitFor();
   await reading(page, 'running').getByText('true').waitFor();
+  await reading(page, 'fw').getByText('1.10').waitFor();
+  await reading(page, 'gear').getByText('auto').waitFor();
   await region(page, 'Device').getByRole('link', { name: 'Pump' }).waitFor();
   assert.equal(await page.locator('main img').count(), 0);
   await page.getByRole('link', { name: /^4 of \d+ shown/ }).click();

@@ -40,7 +40,7 @@ export function LatestReadings({ device, from, tones }: { device: Device; from: 
   const numbers = useDeviceCharts({ devices: [id], aggregate: 'last', points: 0 }, { from, to: '' }, POLL_MS, from === '-24h' ? POLL_MS : undefined);
   const { body, problem } = usePoll(id, loadLatest, POLL_MS);
   const states = latestStates(body?.items ?? []);
-  const measured = numbers.body?.charts.flatMap(ofChart).map((reading) => ({ ...reading, value: reading.value && asBoolean(reading, states) })) ?? [];
+  const measured = numbers.body?.charts.flatMap((chart) => asSent(ofChart(chart), states)).map((reading) => ({ ...reading, value: reading.value && asBoolean(reading, states) })) ?? [];
   const others = numbers.isLoading ? [] : [...states.values()].filter(({ path }) => !measured.some((reading) => reading.path === path));
   const readings = [...measured, ...others.slice(0, STATES_MAX)];
   return (
@@ -66,6 +66,14 @@ export function LatestReadings({ device, from, tones }: { device: Device; from: 
 function ofChart({ field: { path, title, unit }, lines }: ChartView): Reading[] {
   if (lines.length === 0) return [{ path, title }];
   return lines.map(({ label, value, oldest_at }) => ({ path, title: label ? `${title} (${label})` : title, value: VALUE.format(value), unit, at: oldest_at }));
+}
+
+/** A chart takes the version `1.10` for 1.1, and skips a newer text that is no number. */
+function asSent(readings: Reading[], states: Map<string, Reading>): Reading[] {
+  const [only] = readings;
+  const text = only && readings.length === 1 ? states.get(only.path) : undefined;
+  if (!only?.at || !text?.at || Date.parse(text.at) < Date.parse(only.at)) return readings;
+  return [{ ...only, value: text.value, at: text.at, unit: Number.isFinite(Number(text.value)) ? only.unit : undefined }];
 }
 
 /** A chart counts booleans as 0 and 1. */
