@@ -42,7 +42,7 @@ function filtered(query: string, filters: TagFilter[]): string | undefined {
   const code = query.replace(TEXT_OR_COMMENT, '').toLowerCase();
   const isDefined = (name: string) => new RegExp(`\\b${name}"?\\s+as\\s*\\(`).test(code);
   const tables = [...new Set(code.match(TABLE))];
-  if (tables.length === 0 || tables.some(isDefined) || /\bpublic"?\s*\./.test(code)) return undefined;
+  if (tables.length === 0 || tables.some(isDefined) || /\bpublic"?\s*\.|\b(from|join)\s+"?usage(_1d|_1mo)?\b/.test(code)) return undefined;
   const devices = `FROM public.devices d WHERE ${filters.map(([path, value]) => `${twinValue(path)} = ${sqlString(value)}`).join(' AND ')}`;
   const rows = (name: string) => (name === 'devices' ? `SELECT * ${devices}` : `SELECT * FROM public.${name} WHERE device IN (SELECT id ${devices})`);
   const definitions = tables.map((name) => `${name} AS (${rows(name)})`).join(', ');
