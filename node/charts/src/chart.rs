@@ -90,6 +90,13 @@ pub async fn build(
             .extend(omitted.map(|text| omission(ChartOmissionKind::Lines, Some(&field.path), text)));
         list.omissions
             .extend(summary.omissions(&field.path, layout.is_by_source));
+        let is_selected = query.names_devices() && !query.fields.is_empty();
+        if let Some(component) = summary.namesake(&paths, &rows).filter(|_| is_selected) {
+            let message =
+                format!("The component {component} has a field of this name too. Rules read it, but it is not drawn.");
+            list.omissions
+                .push(omission(ChartOmissionKind::Lines, Some(&field.path), message));
+        }
         list.charts.push(ChartView {
             field: field.clone(),
             lines: layout.lines(query.aggregate, summary, &builder.buckets, &drawn, &points),

@@ -86,6 +86,15 @@ impl<'a> FieldSummary<'a> {
         all
     }
 
+    /// A component that has its own values at the field's path. A rule on the field reads those too.
+    pub fn namesake<'r>(&self, paths: &[StoredPath], rows: &'r [ScanRow]) -> Option<&'r str> {
+        let has_path = |row: &ScanRow| row.values.iter().any(|(position, _)| paths[*position] == self.path);
+        let row = rows
+            .iter()
+            .find(|row| has_path(row) && !self.has(&row.key.component, self.path))?;
+        Some(&row.key.component)
+    }
+
     /// Names the sensor and the stream of a row. Empty if it has neither.
     pub fn source_of(&self, key: &RowKey) -> String {
         let is_in_path = self.path.len() > 1 && self.path[0] == key.component;

@@ -81,6 +81,8 @@ fn a_component_is_never_mixed_into_the_field_of_the_same_name() {
         of("fan", 30),
     ];
     assert_eq!(values(&charts(json!({}), &rows)), "fan.t/=30 motor.t/=85 t/=4");
+    let alarm = charts(json!({ "devices": ["a"], "fields": ["body.t"] }), &rows);
+    assert_eq!(kinds(&alarm), [ChartOmissionKind::Lines]);
     let joined = [row("a", 1, &json!({ "heat": 4 })), of("hea", 90)];
     assert_eq!(values(&charts(json!({}), &joined)), "hea.t/=90 heat/=4");
     let sensors = [of("urn:dev:1:", 1), of("urn:dev:2:", 3)];
