@@ -21,6 +21,8 @@ pub struct RangeCoverage {
     pub expired_until_ms: Option<i64>,
     /// Whether a rollup file of the range has the format that lacks components and streams.
     pub has_mixed_rollups: bool,
+    /// Whether a raw file of the range is from below feature level 3, where only a property names a row's component.
+    pub has_old_messages: bool,
     /// The policies that keep neither messages nor rollups for the whole range, with their longest retention.
     pub expiring_policies: Vec<(String, u64)>,
     /// Whether a policy does not keep its messages for the whole range.
@@ -42,6 +44,9 @@ impl TableSnapshot {
             message_values: raw.map(|file| file.stats.values).sum(),
             expiring_policies: self.policies.expiring_within(age_ms),
             has_expiring_messages: self.policies.expires_messages_within(age_ms),
+            has_old_messages: files
+                .iter()
+                .any(|file| file.every_ms.is_none() && file.decoding.is_none()),
             has_mixed_rollups: files.iter().any(|file| is_mixed_rollup(file)),
             ..RangeCoverage::default()
         };

@@ -41,13 +41,14 @@ impl<'a> SqlSource<'a> {
         read_rows(service.sql, tenant, discovery, |_| Ok(())).await?;
         let snapshot = service.archive.snapshot(tenant).await?;
         let coverage = snapshot.coverage(query.times());
+        let is_old_level = service.client.backend.level() < Level::STABLE_FIELDS;
         Ok(Self {
             sql: service.sql,
             tenant,
             query,
             columns: TelemetryColumns {
                 schema: snapshot.query_schema(snapshot.schema().clone()),
-                has_old_rows: service.client.backend.level() < Level::STABLE_FIELDS || snapshot.undecoded_rows() > 0,
+                has_old_rows: is_old_level || coverage.has_old_messages || snapshot.undecoded_rows() > 0,
             },
             omissions: history_omissions(&snapshot, &coverage),
             coverage,
