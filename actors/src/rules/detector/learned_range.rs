@@ -7,8 +7,9 @@ use serde::{Deserialize, Serialize};
 
 use super::score::SCORE_MAX;
 
-/// Maximum number of excursions that wait for a repetition.
-const PEAKS_MAX: usize = 3;
+/// Maximum number of excursions that wait for a repetition. A routine with more dissimilar ones is never learned, because
+/// each is forgotten before it repeats.
+const PEAKS_MAX: usize = 8;
 /// Excursions are similar if their heights differ by at most this factor.
 const SIMILARITY: f64 = 2.0;
 /// A limit is forgotten if no value of an epoch came within this fraction of the width.

@@ -139,6 +139,25 @@ fn a_duty_cycle_becomes_normal_unless_it_stops() {
 }
 
 #[test]
+fn several_different_events_of_a_day_become_normal() {
+    let events = [(6, 1.0), (9, -0.17), (12, 0.33), (15, -0.5), (19, 0.14)];
+    let level = |now| {
+        let of_event = |(hour, height): (u64, f64)| {
+            let start_secs = hour * HOUR;
+            height * RoutineScenario { start_secs, ..DEFROST }.level(now)
+        };
+        events.into_iter().map(of_event).sum::<f64>()
+    };
+    for interval_secs in INTERVALS_SECS {
+        let mut sensor = SimulatedSensor::new(interval_secs);
+        sensor.run(3 * DAY, level);
+        assert_eq!(sensor.run(7 * DAY, level), [0; 0], "every {interval_secs} s");
+        assert!(sensor.finds(interval_secs, 1.7), "every {interval_secs} s");
+        assert!(codec::encode(&sensor.detector).len() < 480, "every {interval_secs} s");
+    }
+}
+
+#[test]
 fn a_failure_alarms_until_it_is_repaired_and_is_found_again() {
     for level in [1.0, 3.0] {
         let mut sensor = DEFROST.learn(MINUTE, 7);
