@@ -117,6 +117,11 @@ def adoption(cluster: Stamp, _: Stamp) -> None:
     eventually("the device loses the model", lambda: model_of("pump") is None)
     assert model_of("new") == PUMP
 
+    for model, condition in ((PUMP, pumps), (PUMP, "id = 'pump'"), (draft, pumps)):
+        cluster.run("model", "assign", model, "--where", condition, "--standing")
+    assert model_of("pump") == PUMP
+    assert [it["model"] for it in cluster.result("model", "assignments")["items"]] == [PUMP, draft]
+
 
 def telemetry(cluster: Stamp, _: Stamp) -> None:
     start(cluster)

@@ -11,6 +11,8 @@ use crate::expr::{DeviceFacts, Expr, ExprDialect, FieldPath, NameRoot};
 pub struct StandingAssignment {
     pub model: String,
     pub condition: Expr,
+    /// The revision at which the condition was first stored. The highest takes precedence.
+    pub rank: u64,
 }
 
 impl StandingAssignment {
@@ -28,6 +30,7 @@ impl StandingAssignment {
             None => Ok(Self {
                 model: model.to_owned(),
                 condition,
+                rank: 0,
             }),
         }
     }

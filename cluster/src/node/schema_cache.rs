@@ -36,7 +36,7 @@ impl SchemaCache {
             schemas.entry(tenant).or_default().decoders = decoders.into_iter().map(|(_, _, decoder)| decoder).collect();
         }
         for (tenant, mut assignments) in by_tenant(&self.assignments) {
-            assignments.sort_by_key(|(_, revision, _)| std::cmp::Reverse(*revision));
+            assignments.sort_by_key(|(_, _, it)| std::cmp::Reverse(it.rank));
             schemas.entry(tenant).or_default().assignments = assignments.into_iter().map(|(_, _, it)| it).collect();
         }
         let mut previous = std::mem::take(&mut self.libraries);

@@ -188,7 +188,9 @@ impl DefinitionType for StandingAssignment {
                 .as_str()
                 .ok_or_else(|| InvalidDefinition(format!("{key} is missing")))
         };
-        Self::new(text("model")?, text("where")?).map_err(InvalidDefinition)
+        let mut assignment = Self::new(text("model")?, text("where")?).map_err(InvalidDefinition)?;
+        assignment.rank = fields["rank"].as_u64().unwrap_or(source.revision);
+        Ok(assignment)
     }
 }
 

@@ -49,9 +49,7 @@ pub async fn post(
             filter.and(super::has_model(&id)?)
         }
         AssignmentAction::Standing if is_first_page => {
-            let text = json!({ "model": id.as_str(), "where": filter.to_string() }).to_string();
-            let (draft, _) = DefinitionDraft::<StandingAssignment>::parse(&name, text)?;
-            super::unconditional_writer(&context).put(draft).await?;
+            put_standing(&context, &name, &id, &filter).await?;
             filter
         }
         AssignmentAction::Standing => {
@@ -89,7 +87,7 @@ pub async fn post(
     responses((status = 200, description = "The standing assignments of the tenant", body = StandingAssignmentList)))]
 pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProblem> {
     let mut stored = all::<StandingAssignment>(&context);
-    stored.sort_by_key(|it| std::cmp::Reverse(it.record.revision));
+    stored.sort_by_cached_key(|it| std::cmp::Reverse(it.read().map_or(0, |it| it.rank)));
     let view = |stored: StoredDefinition<StandingAssignment>| {
         let assignment = stored.read_or_skip()?;
         Some(StandingAssignmentView {
@@ -110,6 +108,23 @@ pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProbl
         (status = 404, description = "The tenant has no such assignment")))]
 pub async fn delete(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     remove::<StandingAssignment>(&context, &id).await
+}
+
+/// A replaced assignment keeps its rank, so that a new version of a model takes no devices from newer conditions.
+async fn put_standing(context: &HttpRequestContext, id: &str, model: &str, filter: &Expr) -> Result<(), HttpProblem> {
+    if !context.app.backend.sync_catalog(context.remaining()).await {
+        return Err(crate::stale_catalog::not_current());
+    }
+    let known = find::<StandingAssignment>(context, id).ok();
+    let mut fields = json!({ "model": model, "where": filter.to_string() });
+    match known.and_then(|it| it.read_or_skip()) {
+        Some(known) if known.model == model => return Ok(()),
+        Some(known) => fields["rank"] = known.rank.into(),
+        None => {}
+    }
+    let (draft, _) = DefinitionDraft::<StandingAssignment>::parse(id, fields.to_string())?;
+    super::unconditional_writer(context).put(draft).await?;
+    Ok(())
 }
 
 /// Deletes the standing assignment with this id, if it assigns `model`.
