@@ -126,6 +126,10 @@ def reported(cloud: Stamp, edge: Stamp) -> None:
     eventually("the twins agree", lambda: edge.request("GET", "/api/v1/devices/pump/twin")["reported"] == merged)
     assert site.api("GET", "devices/pump/twin")["reported"] == merged
 
+    site.run("model", "assign", MODEL, "--where", "reported.kind = 'pump'", "--standing")
+    Device(edge, "spare", site.add("spare")).publish("twin/reported/1", {"kind": "pump"})
+    eventually("the edge has the model", lambda: edge.request("GET", "/api/v1/devices/spare/twin").get("model"))
+
 
 def diagnostics(cloud: Stamp, edge: Stamp) -> None:
     cloud.create()

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use super::{AlarmRecord, EdgeEvent, EdgeQueue, OutboundRecord, Presence, StateRecord};
 use crate::device::{
-    announced_model, CloseCause, Command, DeliveryOutcome, DeviceCredentials, DeviceState, Event, ExecutionRequest,
-    Refusal, TelemetryMessage, TwinSection, WriteOrigin,
+    announced_model, split_model, CloseCause, Command, DeliveryOutcome, DeviceCredentials, DeviceState, Event,
+    ExecutionRequest, Refusal, TelemetryMessage, TwinSection, WriteOrigin,
 };
 use crate::id::DeviceId;
 use crate::rules::{AlarmChanged, AlarmTransition};
@@ -175,10 +175,23 @@ pub(crate) fn reported_event(state: &DeviceState, command: &Command, events: &[E
     let revision = match command.without_audit() {
         // See `DeviceExtras::assigned_model`.
         Command::AssignModel(_) | Command::ApplyStandingModel => state.reported_revision(),
+        Command::Edge(_) if reassigns_model(events) => {
+            return Some(EdgeEvent::ReportedElsewhere(state.reported_revision()).into())
+        }
         _ => state.twin.section(TwinSection::Reported).version,
     };
     (!matches!(command, Command::Edge(_)) && events.iter().any(is_report))
         .then(|| EdgeEvent::ReportedElsewhere(revision).into())
+}
+
+/// Whether a report is followed by a change of model, as a standing assignment on reported properties causes.
+fn reassigns_model(events: &[Event]) -> bool {
+    let mut reports = events.iter().rev().filter_map(|event| match event {
+        Event::TwinSectionChanged(it) if it.section == TwinSection::Reported => Some(it.json.as_str()),
+        _ => None,
+    });
+    let pair = reports.next().zip(reports.next());
+    pair.is_some_and(|(last, previous)| split_model(last).1 != split_model(previous).1)
 }
 
 /// Whether the edge must fetch a device again after this upstream event.
