@@ -119,7 +119,7 @@ pub fn apply(state: &mut DeviceState, event: &Event, at: Timestamp) -> Result<()
             require(state.registration.is_some(), "the device is not registered")?;
             state.fork = Some(Box::new(forked.fork.clone()));
         }
-        Event::DetectorsUpdated(input) => change_rules(state, |tracks| tracks.update_detectors(input)),
+        Event::DetectorsUpdated(input) => change_rules(state, |tracks| tracks.update_detectors(input, at)),
         Event::RuleStateChanged(moved) => change_rules(state, |tracks| tracks.apply(moved)),
         Event::AlarmChanged(changed) => change_rules(state, |tracks| tracks.apply_alarm(changed)),
         Event::NotificationsSettled(settled) => change_rules(state, |tracks| tracks.settle(settled, at)),

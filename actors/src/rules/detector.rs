@@ -1,9 +1,11 @@
 //! Anomaly detectors: their input, their settings, and the state of one rule (`docs/adr/0103`, `docs/adr/0153`).
 //!
-//! The log carries only the values, and every replica computes the state. The arithmetic and the constants of the
+//! The log carries only the readings, and every replica computes the state. The arithmetic and the constants of the
 //! submodules are therefore part of the storage format, as is the order of fields. They use only exactly rounded
 //! operations.
 
+mod clock;
+mod input;
 mod kind;
 mod learned_range;
 mod range;
@@ -15,6 +17,9 @@ mod tests;
 use serde::de::{Error, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 
+use crate::time::Timestamp;
+use clock::ReadingTimes;
+pub use input::DetectorInput;
 pub use kind::DetectorKind;
 use range::RangeDetector;
 use routine::RoutineDetector;
@@ -26,15 +31,6 @@ pub const DETECTORS_MAX: usize = 4;
 const VALUE_MAX: f64 = 1e300;
 /// Marks [`DetectorKind::Routine`] in a stored `history`.
 const ROUTINE_FLAG: u32 = 1 << 31;
-
-/// Event: a reading for the detectors of one rule.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct DetectorInput {
-    pub rule: String,
-    pub settings: DetectorSettings,
-    /// In the order of the rule's aggregates.
-    pub values: [Option<f64>; DETECTORS_MAX],
-}
 
 /// Detectors start again when these change. Other edits of their rule keep what they have learned.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -83,7 +79,11 @@ impl From<DetectorSettings> for (u32, u32) {
 }
 
 impl RuleDetectors {
-    pub(super) fn update(previous: Option<Self>, input: &DetectorInput) -> Self {
+    pub(super) fn update(previous: Option<Self>, input: &DetectorInput, stored_at: Timestamp) -> Self {
+        let times = ReadingTimes {
+            taken_secs: input.taken_at.map(|at| at.0 / 1_000),
+            stored_secs: stored_at.0 / 1_000,
+        };
         let settings = input.settings;
         let mut all = previous
             .filter(|known| known.settings == settings)
@@ -97,7 +97,7 @@ impl RuleDetectors {
                 all.reserve_exact(index + 1 - all.len());
                 all.resize(index + 1, AnomalyDetector::new(settings.kind));
             }
-            all[index].add(value.clamp(-VALUE_MAX, VALUE_MAX), settings.history);
+            all[index].add(value.clamp(-VALUE_MAX, VALUE_MAX), times, settings.history);
         }
         Self { settings, all }
     }
@@ -173,10 +173,10 @@ impl AnomalyDetector {
         }
     }
 
-    fn add(&mut self, value: f64, history: u32) {
+    fn add(&mut self, value: f64, times: ReadingTimes, history: u32) {
         match self {
             Self::Range(detector) => detector.add(value, history),
-            Self::Routine(detector) => detector.add(value, history),
+            Self::Routine(detector) => detector.add(value, times, history),
         }
     }
 }

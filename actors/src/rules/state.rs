@@ -247,11 +247,11 @@ impl DeviceRuleState {
         }
     }
 
-    pub fn update_detectors(&mut self, input: &DetectorInput) {
+    pub fn update_detectors(&mut self, input: &DetectorInput, stored_at: Timestamp) {
         let at = self.all.iter().position(|track| *track.rule == input.rule);
         let track = self.track_at(at, &input.rule);
         track.group = None;
-        track.detectors = Some(RuleDetectors::update(track.detectors.take(), input));
+        track.detectors = Some(RuleDetectors::update(track.detectors.take(), input, stored_at));
     }
 
     fn track_at(&mut self, at: Option<usize>, rule: &str) -> &mut RuleState {

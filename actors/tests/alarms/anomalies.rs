@@ -1,5 +1,6 @@
 //! Tests of anomaly detectors and `predict_linear`.
 
+use actors::rules::DeviceRuleState;
 use actors::wire::codec;
 
 use super::*;
@@ -86,6 +87,28 @@ fn a_repeated_spike_of_a_constant_signal_is_found_again() {
 }
 
 #[test]
+fn spikes_of_a_backlog_are_routine_only_if_their_own_times_are_close() {
+    for (time, step_ms, alarms) in [("stored", MIN, 2), ("stored", 120 * MIN, 4), ("body.at", 120 * MIN, 4)] {
+        let rule = json!({ "raise": "anomaly(body.t)", "detector": "routine", "time": time });
+        let mut fixture = RuleFixture::with_rule("odd", rule);
+        let (mut anomalies, mut replica) = (0, DeviceRuleState::default());
+        for index in 0..1_200 {
+            let (at, is_spike) = (START - (1_200 - index) * step_ms, index >= 400 && index % 200 == 0);
+            let body = json!({ "t": noise(index) + 20.0 * f64::from(is_spike), "at": at });
+            fixture.send("", body, (time == "stored").then_some(Timestamp(at)));
+            for event in std::mem::take(&mut fixture.events) {
+                if let Event::DetectorsUpdated(input) = codec::decode(&codec::encode(&event)).unwrap() {
+                    replica.update_detectors(&input, fixture.now);
+                }
+            }
+            anomalies += u32::from(is_spike && replica.all[0].detectors.as_ref().unwrap().all[0].is_anomaly());
+        }
+        assert_eq!(anomalies, alarms, "{time}, every {step_ms} ms");
+        assert_eq!(replica.all[0].detectors, fixture.state.rules.unwrap().all[0].detectors);
+    }
+}
+
+#[test]
 fn only_an_edit_of_the_watched_values_restarts_the_warm_up() {
     for (edit, alarms) in [
         (
@@ -108,12 +131,12 @@ fn only_an_edit_of_the_watched_values_restarts_the_warm_up() {
 /// Replicas of different versions must compute the same state from the same log.
 #[test]
 fn the_arithmetic_is_stable() {
-    for (detector, checksum) in [("range", 3_496_174_559), ("routine", 3_925_647_623)] {
+    for (detector, checksum) in [("range", 3_496_174_559), ("routine", 3_884_968_519)] {
         let mut fixture = anomaly_rule(detector);
-        raised(
-            &mut fixture,
-            (0..9_000).map(|index| (noise(index).exp2() * 100.0).round()),
-        );
+        for index in 0..9_000 {
+            fixture.now = Timestamp(START + index * 5 * MIN);
+            raised(&mut fixture, [(noise(index).exp2() * 100.0).round()]);
+        }
         assert_eq!(
             crc32c::crc32c(&codec::encode(&fixture.state.rules.unwrap().all[0].detectors)),
             checksum

@@ -95,6 +95,11 @@ fn read_detector_update(event: &mut Event, fields: &mut FieldReader<'_>) -> Opti
     for value in &mut input.values {
         *value = fields.optional(|fields| Some(f64::from_le_bytes(*fields.0.split_off(..8)?.first_chunk()?)))?;
     }
+    input.taken_at = if input.settings.kind.uses_time() {
+        fields.optional(FieldReader::number)?.map(Timestamp)
+    } else {
+        None
+    };
     Some(())
 }
 
@@ -210,6 +215,7 @@ mod tests {
             rule,
             settings,
             values: [value, None, Some(1.5), None],
+            taken_at: value.filter(|value| *value > 0.0).map(|value| Timestamp(value as u64)),
         }))
     }
 

@@ -35,6 +35,10 @@ impl DetectorKind {
         }
     }
 
+    pub fn uses_time(self) -> bool {
+        self == Self::Routine
+    }
+
     /// Validates the `history` of a rule, or returns the default.
     pub fn history(self, value: Option<&Value>) -> Result<u32, String> {
         let (default, max) = match self {

@@ -10,6 +10,8 @@ use super::score::SCORE_MAX;
 /// Maximum number of excursions that wait for a repetition. A routine with more dissimilar ones is never learned, because
 /// each is forgotten before it repeats.
 const PEAKS_MAX: usize = 8;
+/// An excursion waits this long for a repetition: a week, and a margin for holidays.
+pub(super) const RECURRENCE_HOURS: u8 = 9 * 24;
 /// Excursions are similar if their heights differ by at most this factor.
 const SIMILARITY: f64 = 2.0;
 /// A limit is forgotten if no value of an epoch came within this fraction of the width.
@@ -31,8 +33,10 @@ pub(super) struct LearnedRange {
     limits: [f64; 2],
     /// How much of the range this epoch has used.
     used: [f64; 2],
-    /// The extreme values of excursions that have occurred once, oldest first.
-    peaks: Vec<f64>,
+    /// Whether a repetition has set the limit, by side. Other limits may be left from the start-up.
+    is_routine: [bool; 2],
+    /// The excursions that have occurred once, oldest first.
+    peaks: Vec<RangePeak>,
     has_peak_in_epoch: bool,
     excursion: Option<RangeExcursion>,
 }
@@ -43,6 +47,20 @@ struct RangeExcursion {
     peak: f64,
     /// Replaces the limit until the excursion ends.
     limit: f64,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+struct RangePeak {
+    value: f64,
+    age_hours: u8,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct EpochExpiry {
+    /// Whether peaks from before the epoch are forgotten.
+    pub expires_peaks: bool,
+    /// Whether the epoch was too short to show that a routine has stopped.
+    pub is_early: bool,
 }
 
 impl RangeSide {
@@ -159,33 +177,53 @@ impl LearnedRange {
             self.extend(side, peak);
             return true;
         }
-        let mut heights = self.peaks.iter().rev().map(|earlier| side.orient(*earlier) - limit);
+        let mut heights = self
+            .peaks
+            .iter()
+            .rev()
+            .map(|earlier| side.orient(earlier.value) - limit);
         let similar = heights.find(|earlier| *earlier <= height * SIMILARITY && height <= earlier * SIMILARITY);
         match similar {
             Some(earlier) => self.extend(side, limit + larger(height, earlier) * (1.0 + margin)),
             None => self.remember(side.orient(peak)),
         }
+        self.is_routine[side as usize] |= similar.is_some();
         similar.is_some()
     }
 
-    /// Forgets the limits that the epoch has not used, so that one more occurrence restores them. `value` is the first
-    /// one of the next epoch.
-    pub fn end_epoch(&mut self, value: f64, expires_peaks: bool) {
+    pub fn age_peaks(&mut self, hours: u8) {
+        self.peaks.retain_mut(|peak| {
+            peak.age_hours = peak.age_hours.saturating_add(hours);
+            peak.age_hours <= RECURRENCE_HOURS
+        });
+    }
+
+    /// Forgets the limits that the epoch has not used. After an early end, one more occurrence restores a routine.
+    /// `value` is the first one of the next epoch, and `margin` is that of [`Self::end_excursion`].
+    pub fn end_epoch(&mut self, value: f64, expiry: EpochExpiry, margin: f64) {
         let (limits, used) = (self.limits, self.used);
         let has_lasted = |it: &mut RangeExcursion| -used[1 - it.side as usize] > limits[it.side as usize];
         if let Some(new_level) = self.excursion.take_if(has_lasted) {
             self.extend(new_level.side, new_level.peak);
         }
-        if expires_peaks && !self.has_peak_in_epoch {
+        if expiry.expires_peaks && !self.has_peak_in_epoch {
             self.peaks = Vec::new();
         }
         self.has_peak_in_epoch = false;
-        let unused_max = self.width() * UNUSED_WIDTH_MAX;
+        let width = self.width();
         for side in SIDES {
             let (at, limit) = (side as usize, self.limits[side as usize]);
-            if limit - self.used[at] > unused_max {
+            // The epoch may have only one occurrence of a weekly routine, which need not use the margin.
+            let margin = if self.is_routine[at] && !expiry.is_early {
+                margin
+            } else {
+                0.0
+            };
+            if limit - self.used[at] > width * (UNUSED_WIDTH_MAX + margin) / (1.0 + margin) {
                 self.limits[at] = self.used[at];
-                self.remember(side.orient(limit));
+                if self.is_routine[at] && expiry.is_early {
+                    self.remember(side.orient(limit));
+                }
             }
             self.used[at] = smaller(side.orient(value), self.limits[at]);
         }
@@ -207,11 +245,15 @@ impl LearnedRange {
 
     fn remember(&mut self, peak: f64) {
         let [high, low] = self.limits;
-        self.peaks.retain(|earlier| *earlier > high || -earlier > low);
+        self.peaks
+            .retain(|earlier| earlier.value > high || -earlier.value > low);
         if self.peaks.len() >= PEAKS_MAX {
             self.peaks.remove(0);
         }
-        self.peaks.push(peak);
+        self.peaks.push(RangePeak {
+            value: peak,
+            age_hours: 0,
+        });
         self.has_peak_in_epoch = true;
     }
 }

@@ -1,11 +1,13 @@
-//! The `routine` detector: an excursion is normal once it has occurred twice (`docs/adr/0153`).
+//! The `routine` detector: an excursion is normal once it has occurred twice within nine days (`docs/adr/0153`).
 //!
 //! The value and four moving averages each have a [`LearnedRange`]. The value finds an excursion that is too high, and
-//! the averages find one that is too long. The detector counts values and has no clock, so backlogs need no event time.
+//! the averages find one that is too long. The detector learns by counting values, so backlogs need no event time.
+//! Time only makes it forget.
 
 use serde::{Deserialize, Serialize};
 
-use super::learned_range::{larger, smaller, LearnedRange};
+use super::clock::{ReadingClock, ReadingTimes};
+use super::learned_range::{larger, smaller, EpochExpiry, LearnedRange, RECURRENCE_HOURS};
 use super::score::{is_anomaly, HeldScore, CHANGE_THRESHOLD, ROUNDING, SPIKE_THRESHOLD, WARM_UP};
 
 /// The first values after power-on are ignored.
@@ -16,6 +18,10 @@ const FIRST_EPOCH: u64 = 64;
 /// outlasts a weekend.
 const EPOCH_AGES: u64 = 3;
 const EPOCH_MIN: u64 = 2_000;
+/// An epoch also ends after [`RECURRENCE_HOURS`], once it has enough values to show the normal range.
+const TIMED_EPOCH_MIN: u64 = 200;
+/// A pause counts as at most this much of an epoch, so that a machine that was switched off keeps its routine.
+const PAUSE_HOURS_MAX: u8 = 24;
 const FAST_SPAN: f64 = 16.0;
 const SLOW_SPANS: [u64; 3] = [96, 576, 3_456];
 const NOISE_SPAN: u64 = 256;
@@ -48,7 +54,10 @@ const STEP_INTERVAL_MIN: f64 = 16.0;
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct RoutineDetector {
     count: u64,
+    epoch_start: u64,
     epoch_end: u64,
+    epoch_hours: u8,
+    clock: ReadingClock,
     is_trained: bool,
     /// The last two values, oldest first.
     previous: [f64; 2],
@@ -85,7 +94,8 @@ impl RoutineDetector {
         self.is_trained.then_some([self.spike.score, self.change.score])
     }
 
-    pub(super) fn add(&mut self, value: f64, history: u32) {
+    pub(super) fn add(&mut self, value: f64, times: ReadingTimes, history: u32) {
+        self.advance_clock(times);
         let [older, newer] = self.previous;
         let median = larger(smaller(value, larger(older, newer)), smaller(older, newer));
         let warm_up = u64::from(WARM_UP.min(history));
@@ -99,8 +109,20 @@ impl RoutineDetector {
             self.update_scores(value);
         }
         (self.previous, self.count) = ([newer, value], self.count + 1);
-        if self.count == self.epoch_end {
+        let is_overdue = self.epoch_hours > RECURRENCE_HOURS && self.count - self.epoch_start >= TIMED_EPOCH_MIN;
+        if self.count == self.epoch_end || is_overdue && self.is_trained {
             self.end_epoch(warm_up, history.into());
+        }
+    }
+
+    fn advance_clock(&mut self, times: ReadingTimes) {
+        let hours = self.clock.advance(times);
+        if hours > 0 {
+            self.epoch_hours = self.epoch_hours.saturating_add(hours.min(PAUSE_HOURS_MAX));
+            let slow = self.slow.iter_mut().map(|slow| &mut slow.average.range);
+            for range in slow.chain([&mut self.values, &mut self.fast.range]) {
+                range.age_peaks(hours);
+            }
         }
     }
 
@@ -222,17 +244,21 @@ impl RoutineDetector {
     }
 
     fn end_epoch(&mut self, warm_up: u64, history: u64) {
+        let is_early = self.epoch_hours <= RECURRENCE_HOURS;
         let length = if self.count < warm_up {
             warm_up - self.count
         } else {
             (self.count * EPOCH_AGES).max(EPOCH_MIN).min(history)
         };
-        self.epoch_end += length;
-        let expires_peaks = length == history;
-        self.values.end_epoch(self.previous[1], expires_peaks);
+        (self.epoch_start, self.epoch_end, self.epoch_hours) = (self.count, self.count + length, 0);
+        let expiry = EpochExpiry {
+            expires_peaks: length == history,
+            is_early,
+        };
+        self.values.end_epoch(self.previous[1], expiry, VALUE_MARGIN);
         let slow = self.slow.iter_mut().map(|slow| &mut slow.average);
         for average in slow.chain([&mut self.fast]) {
-            average.range.end_epoch(average.value, expires_peaks);
+            average.range.end_epoch(average.value, expiry, AVERAGE_MARGIN);
         }
     }
 

@@ -2,12 +2,15 @@
 
 use serde_json::{json, Map, Value};
 
-use super::{AnomalyDetector, DetectorKind};
+use super::clock::ReadingTimes;
+use super::{AnomalyDetector, DetectorInput, DetectorKind, DetectorSettings};
+use crate::time::Timestamp;
 use crate::wire::codec;
 
 const MINUTE: u64 = 60;
 const HOUR: u64 = 3_600;
 const DAY: u64 = 86_400;
+const START_SECS: u64 = 1_800_000_000;
 const INTERVALS_SECS: [u64; 4] = [5, 20, 60, 300];
 
 /// From -1 to 1.
@@ -17,12 +20,16 @@ fn uniform(seed: u64, index: u64) -> f64 {
     (mixed(mixed(start, 0xbf58_476d_1ce4_e5b9), 0x94d0_49bb_1331_11eb) >> 11) as f64 / (1_u64 << 52) as f64 - 1.0
 }
 
+/// The own time and the storage time of the reading that is taken at a time.
+type SimulatedClock = fn(u64) -> (Option<u64>, u64);
+
 /// A freezer at -20 °C with a noise of 0.3 °C. A level of 1 is -8 °C.
 #[derive(Clone)]
 struct SimulatedSensor {
     detector: AnomalyDetector,
     interval_secs: u64,
     now_secs: u64,
+    clock: SimulatedClock,
 }
 
 impl SimulatedSensor {
@@ -31,6 +38,7 @@ impl SimulatedSensor {
             detector: AnomalyDetector::new(DetectorKind::Routine),
             interval_secs,
             now_secs: 0,
+            clock: |now| (None, now),
         }
     }
 
@@ -42,8 +50,16 @@ impl SimulatedSensor {
                 .map(|draw| uniform(self.interval_secs + draw, self.now_secs))
                 .sum();
             let was_anomaly = self.detector.is_anomaly();
-            self.detector
-                .add(-20.0 + 12.0 * level(self.now_secs) + 0.3 * noise, 150_000);
+            let (taken_secs, stored_secs) = (self.clock)(START_SECS + self.now_secs);
+            let value = -20.0 + 12.0 * level(self.now_secs) + 0.3 * noise;
+            self.detector.add(
+                value,
+                ReadingTimes {
+                    taken_secs,
+                    stored_secs,
+                },
+                150_000,
+            );
             alarms.extend((self.detector.is_anomaly() && !was_anomaly).then_some(self.now_secs));
             self.now_secs += self.interval_secs;
         }
@@ -197,6 +213,102 @@ fn a_routine_that_has_ended_is_forgotten() {
     assert!(!sensor.finds(MINUTE, 1.0));
     sensor.run(30 * DAY, |_| 0.0);
     assert!(sensor.finds(MINUTE, 1.0));
+}
+
+const CLOCKS: [(&str, SimulatedClock); 10] = [
+    ("absent", |now| (None, now)),
+    ("backlog", |now| (Some(now), START_SECS + 400 * DAY)),
+    ("monthly upload", |now| (Some(now), now.next_multiple_of(30 * DAY))),
+    ("stopped", |now| (Some(START_SECS), now)),
+    ("slow", |now| (Some(now / 1_000), now)),
+    ("fast", |now| (Some(now * 1_000), now)),
+    ("uptime", |now| (Some(now % DAY), now)),
+    ("set late", |now| {
+        (Some(if now < START_SECS + 4 * DAY { 0 } else { now }), now)
+    }),
+    ("unset at times", |now| (Some(now * (now / HOUR % 2)), now)),
+    ("random", |now| (Some(((uniform(9, now) + 1.0) * 2e9) as u64), now)),
+];
+
+#[test]
+fn rare_failures_always_alarm_and_a_routine_does_not_with_any_clock() {
+    for (name, clock) in CLOCKS {
+        for (interval_secs, pause_days) in [(2 * MINUTE, 10), (5 * MINUTE, 30)] {
+            let mut sensor = SimulatedSensor {
+                clock,
+                ..SimulatedSensor::new(interval_secs)
+            };
+            sensor.run(3 * DAY, |now| DEFROST.level(now));
+            for failure in 0..4 {
+                let case = format!("{name} clock, every {interval_secs} s, failure {failure}");
+                assert_eq!(
+                    sensor.run(pause_days * DAY + 18 * HOUR, |now| DEFROST.level(now)),
+                    [0; 0],
+                    "{case}"
+                );
+                assert_eq!(sensor.run(6 * HOUR, |_| 2.0).len(), 1, "{case}");
+            }
+        }
+    }
+}
+
+#[test]
+fn a_weekly_routine_is_normal_until_it_stops() {
+    let weekly = RoutineScenario {
+        period_secs: 7 * DAY,
+        start_secs: 2 * DAY,
+        ..DEFROST
+    };
+    for interval_secs in [MINUTE, 5 * MINUTE] {
+        let mut sensor = weekly.learn(interval_secs, 20);
+        sensor.run(14 * DAY, |_| 0.0);
+        for _ in 0..3 {
+            assert_eq!(sensor.run(HOUR, |_| 1.0).len(), 1, "every {interval_secs} s");
+            sensor.run(10 * DAY, |_| 0.0);
+        }
+    }
+}
+
+#[test]
+fn a_routine_is_learned_from_a_backlog_without_times_and_outlasts_a_shutdown() {
+    let mut sensor = SimulatedSensor::new(5 * MINUTE);
+    sensor.clock = |_| (None, START_SECS);
+    assert_eq!(sensor.run(20 * DAY, |now| DEFROST.level(now)).len(), 1);
+    sensor.clock = |now| (None, now + 60 * DAY);
+    assert_eq!(sensor.run(20 * DAY, |now| DEFROST.level(now)), [0; 0]);
+}
+
+#[test]
+fn a_start_up_transient_is_no_first_occurrence() {
+    for interval_secs in [20, MINUTE] {
+        let mut sensor = SimulatedSensor::new(interval_secs);
+        sensor.run(2 * DAY, |now| (2.0 - 2.0 * now as f64 / HOUR as f64).max(0.0));
+        for _ in 0..2 {
+            assert_eq!(sensor.run(MINUTE, |_| 1.5).len(), 1, "every {interval_secs} s");
+            sensor.run(DAY, |_| 0.0);
+        }
+    }
+}
+
+#[test]
+fn only_the_event_of_routine_has_a_time() {
+    for (kind, taken_at) in [(DetectorKind::Range, None), (DetectorKind::Routine, Some(Timestamp(7)))] {
+        let (rule, values) = ("odd".to_owned(), [Some(1.5), None, None, None]);
+        let settings = DetectorSettings {
+            kind,
+            ..DetectorSettings::default()
+        };
+        let mut bytes = codec::encode(&(&rule, settings, values));
+        bytes.extend(taken_at.iter().flat_map(|at| codec::encode(&Some(at))));
+        let input = DetectorInput {
+            rule,
+            settings,
+            values,
+            taken_at,
+        };
+        assert_eq!(codec::encode(&input), bytes);
+        assert_eq!(codec::decode::<DetectorInput>(&bytes).unwrap(), input);
+    }
 }
 
 #[test]

@@ -7,12 +7,24 @@ use super::super::{unevaluated, Rule};
 use super::edge_order::Placement;
 use super::{reorder, RuleEvaluator};
 use crate::device::Event;
+use crate::event_time::TimeSource;
+use crate::time::Timestamp;
 
 /// The watched values of a reading. Those that are not numbers are counted as unevaluated.
 pub(super) fn watched_values(rule: &Rule, context: &EvalContext<'_>) -> [Option<f64>; DETECTORS_MAX] {
     let values = std::array::from_fn(|index| rule.aggregates.get(index)?.value(context).ok().flatten());
     unevaluated::record_unaggregated(rule, context, &values);
     values
+}
+
+/// The reading's event time, or its device time if the rule has no `time`.
+fn own_time(rule: &Rule, input: &RuleInput<'_>) -> Option<Timestamp> {
+    let RuleInput::Telemetry(input) = input else {
+        return None;
+    };
+    input
+        .event_time(rule.time.as_ref().unwrap_or(&TimeSource::Device))
+        .ok()?
 }
 
 impl RuleEvaluator<'_> {
@@ -29,6 +41,7 @@ impl RuleEvaluator<'_> {
                 rule: rule.name.clone(),
                 settings,
                 values,
+                taken_at: settings.kind.uses_time().then(|| own_time(rule, input)).flatten(),
             })));
             // A warm-up is not a mistake in the rule.
             rule.undecided.record(true);

@@ -145,11 +145,15 @@ fn anomaly_state_bytes() -> f64 {
         kind: DetectorKind::Routine,
     };
     for value in 0..settings.history {
-        state.update_detectors(&DetectorInput {
-            rule: NAME.to_owned(),
-            settings,
-            values: [Some(value.into()), None, None, None],
-        });
+        state.update_detectors(
+            &DetectorInput {
+                rule: NAME.to_owned(),
+                settings,
+                values: [Some(value.into()), None, None, None],
+                taken_at: None,
+            },
+            actors::time::Timestamp(1_800_000_000_000 + u64::from(value) * 5_000),
+        );
     }
     actors::wire::codec::encode(&state).len() as f64
 }

@@ -140,11 +140,16 @@ async fn audit_detector(world: &World, key: &DeviceKey, stored: &[TelemetryRow])
         .iter()
         .filter_map(|row| serde_json::from_slice::<Value>(&row.telemetry.body).ok()?["temperature"].as_f64())
     {
-        expected.update_detectors(&DetectorInput {
-            rule: ANOMALY_RULE.into(),
-            settings,
-            values: [Some(value), None, None, None],
-        });
+        // The rule has the `range` detector, which uses no time.
+        expected.update_detectors(
+            &DetectorInput {
+                rule: ANOMALY_RULE.into(),
+                settings,
+                values: [Some(value), None, None, None],
+                taken_at: None,
+            },
+            actors::time::Timestamp(0),
+        );
     }
     if actual == detectors(&expected) {
         Ok(())
