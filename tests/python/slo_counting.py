@@ -11,6 +11,7 @@ from collections.abc import Callable
 from typing import Any
 
 from polling import eventually
+from raw_clients import RawMqtt
 from secure_cluster import config
 from stamp_cluster import Stamp, run_scenario
 from telemetry_steps import api, connect, kill
@@ -99,6 +100,27 @@ def listeners(cluster: Stamp, _: Stamp) -> None:
     held.close()
 
 
+def unrelated_refusal(cluster: Stamp, _: Stamp) -> None:
+    def wake_up(messages: int) -> socket.socket:
+        stream, code = dial(cluster, "mqtt", "sensor", "default")
+        assert code == 0
+        for _ in range(messages):
+            RawMqtt(stream).publish("devices/sensor/telemetry")
+        return stream
+
+    cluster.create()
+    put(cluster, "ingest", threshold="3s")
+    await_evaluations(cluster, "ingest", 1)
+    with wake_up(1):
+        configure(cluster, "limits", "connections_max", 1)
+        assert dial(cluster, "mqtt", "other", "default")[1] == 3
+    configure(cluster, "limits", "connections_max", 100)
+    time.sleep(8)  # the sensor sleeps
+    wake_up(3).close()
+    await_evaluations(cluster, "ingest", 2)
+    assert show(cluster, "ingest")["good"] == 4, show(cluster, "ingest")
+
+
 def deliveries(cluster: Stamp, _: Stamp) -> None:
     cluster.create(nodes=3)
     put(cluster, "delivery", threshold="1s")
@@ -161,4 +183,4 @@ def lost_quorum(cluster: Stamp, _: Stamp) -> None:
 
 
 if __name__ == "__main__":
-    run_scenario([listeners, deliveries, lost_quorum], sys.argv[1:])
+    run_scenario([listeners, unrelated_refusal, deliveries, lost_quorum], sys.argv[1:])

@@ -39,6 +39,11 @@ fn listeners_are_probed_and_refusals_count_for_their_tenant() {
 }
 
 #[test]
+fn a_refusal_makes_no_message_of_another_device_late() {
+    run_script("HOLDFAST_PYTHON", "slo_counting.py", "unrelated_refusal");
+}
+
+#[test]
 fn an_overdue_delivery_is_bad_once() {
     run_script("HOLDFAST_PYTHON", "slo_counting.py", "deliveries");
 }

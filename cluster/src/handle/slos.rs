@@ -51,13 +51,18 @@ impl Cluster {
             let mut ids = tenants.all().map(|it| it.id);
             ids.next().filter(|_| ids.next().is_none())
         };
+        let is_identified = tenant.is_some();
         let Some(tenant) = tenant.or_else(only_tenant) else {
             return metrics::counter!("holdfast_slo_unattributed_refusals_total").increment(1);
         };
         // A standby's counts would be added at once when it becomes active.
         if let (Some(meter), true) = (self.meters().existing(tenant), self.freshness().writes.is_open(tenant)) {
             meter.slis.record(SloIndicator::Ingest, None, 1);
-            meter.slis.note_disruption(Duration::ZERO);
+            if is_identified {
+                meter.slis.note_refusal();
+            } else {
+                meter.slis.note_disruption(Duration::ZERO);
+            }
         }
     }
 

@@ -86,6 +86,8 @@ pub struct Disruption {
     pub noted_at: Instant,
     /// Until `noted_at`.
     pub length: Duration,
+    /// If false, it affected only the devices that were turned away by name.
+    pub is_general: bool,
 }
 
 #[derive(Debug)]
@@ -151,14 +153,25 @@ impl SliCounters {
 
     /// Notes that the tenant's devices may have been unable to send for the last `age`.
     pub fn note_disruption(&self, age: Duration) {
+        self.extend_disruption(age, true);
+    }
+
+    /// Notes that one identified client was turned away.
+    pub fn note_refusal(&self) {
+        self.extend_disruption(Duration::ZERO, false);
+    }
+
+    fn extend_disruption(&self, age: Duration, is_general: bool) {
         if self.is_counting(SloIndicator::Ingest) {
             let earlier = self
                 .disruption()
                 .filter(|it| it.noted_at.elapsed() < age + DISRUPTION_PAUSE_MAX);
+            let is_general = is_general || earlier.is_some_and(|it| it.is_general);
             let earlier = earlier.map(|it| it.noted_at.elapsed() + it.length);
             *self.disruption.lock().unwrap_or_else(PoisonError::into_inner) = Some(Disruption {
                 noted_at: Instant::now(),
                 length: age.max(earlier.unwrap_or_default()),
+                is_general,
             });
         }
     }

@@ -49,6 +49,7 @@ impl RefusedDevices {
 
 pub(super) struct DeviceBacklog {
     connected_at: Instant,
+    was_refused: bool,
     /// The age of the device's last stored message when the connection opened.
     silent_secs: Arc<OnceLock<f32>>,
     messages: Vec<BacklogMessage>,
@@ -88,6 +89,7 @@ impl DeviceBacklog {
         devices.submit(key.clone(), Command::ReadDevice, reply);
         Some(Box::new(Self {
             connected_at: Instant::now(),
+            was_refused: refused_at.is_some(),
             silent_secs,
             messages: Vec::new(),
         }))
@@ -106,7 +108,9 @@ impl DeviceBacklog {
     }
 
     pub(super) fn count(&self, slis: &SliCounters) {
-        let (Some(silent_secs), Some(disruption)) = (self.silent_secs.get(), slis.disruption()) else {
+        // A device that wakes up to send several messages looks like one with a backlog.
+        let disruption = slis.disruption().filter(|it| it.is_general || self.was_refused);
+        let (Some(silent_secs), Some(disruption)) = (self.silent_secs.get(), disruption) else {
             return;
         };
         let end = self.connected_at.elapsed().as_secs_f32() - disruption.noted_at.elapsed().as_secs_f32();
