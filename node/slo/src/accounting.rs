@@ -2,7 +2,7 @@
 
 use actors::id::GatewayId;
 use actors::time::Timestamp;
-use cluster::slo::history::{SloHead, MINUTE_MS};
+use cluster::slo::history::{SloHead, SloTotals, MINUTE_MS};
 use cluster::slo::{EventCounts, Objective, RecoveryCounts, SloIndicator, RECOVERY_PERIOD};
 
 use crate::cursors::{overdue_until, take_growth, HeadValue};
@@ -28,6 +28,16 @@ pub struct SloObservation {
     /// The usual rates, at which downtime is charged.
     pub events_per_ms: f64,
     pub good_events_per_ms: f64,
+}
+
+/// The rates of all events and of the good ones in `period`, as they would be without its downtime. The first includes
+/// what was charged for that time, so it also holds when the period consists of downtime.
+pub fn usual_rates(period: SloTotals) -> (f64, f64) {
+    let all = period.events.total() as f64 / period.time_ms.max(1_000) as f64;
+    match period.time_ms.saturating_sub(period.down_ms) {
+        up_ms if up_ms < EVALUATION_INTERVAL_MS && period.down_ms > 0 => (all, all),
+        up_ms => (all, all.min(period.events.good as f64 / up_ms.max(1_000) as f64)),
+    }
 }
 
 pub fn advance(head: &mut SloHead, objective: &Objective, mut observed: SloObservation) {
@@ -150,6 +160,26 @@ mod tests {
                 (it.sampled, it.listener_down_ms) = (EventCounts { good, bad }, 5_000)
             });
             assert_eq!((bad, head.totals.down_ms), expected);
+        }
+    }
+
+    #[test]
+    fn an_outage_does_not_lower_the_usual_rate() {
+        // 10 messages per second are due in 100 s.
+        for (down_secs, good, bad) in [
+            (0, 1000, 0),
+            (80, 200, 800),
+            (80, 200, 5000),
+            (80, 500, 500),
+            (100, 0, 1000),
+        ] {
+            let period = SloTotals {
+                time_ms: 100_000,
+                down_ms: down_secs * 1000,
+                events: EventCounts { good, bad },
+                ..SloTotals::default()
+            };
+            assert_eq!((usual_rates(period).1 * 1e5).round(), 1000.0, "{period:?}");
         }
     }
 

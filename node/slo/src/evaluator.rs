@@ -17,7 +17,7 @@ use futures::future::join_all;
 use tokio::sync::watch;
 use tokio::time::{timeout, Instant};
 
-use crate::accounting::advance;
+use crate::accounting::{advance, usual_rates};
 use crate::alarms::{count_events, BurnAlarms};
 use crate::observation::ClusterSample;
 use crate::overdue::{shortest_threshold, OverdueReport};
@@ -138,8 +138,7 @@ fn plan(
         let mut observed = sample.observe(slo, objective, &head);
         if observed.down_ms + observed.listener_down_ms > 0 {
             let hour = history.window(key, &head, HOUR_MS)?;
-            observed.events_per_ms = hour.events.total() as f64 / hour.time_ms.max(1_000) as f64;
-            observed.good_events_per_ms = hour.events.good as f64 / hour.time_ms.max(1_000) as f64;
+            (observed.events_per_ms, observed.good_events_per_ms) = usual_rates(hour);
         }
         advance(&mut head, objective, observed);
         if let Some(update) = SloUpdate::quarter_hour(previous, head.totals).filter(|_| level >= Level::SLO_PERIODS) {
