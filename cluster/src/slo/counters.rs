@@ -11,7 +11,7 @@ use actors::time::Timestamp;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::{Objective, SloIndicator};
+use super::{LastFreeze, Objective, SloIndicator};
 
 /// How long devices may take to reconnect after a disruption.
 pub const RECOVERY_PERIOD: Duration = Duration::from_secs(300);
@@ -108,6 +108,7 @@ pub struct SliCounters {
     counters: RwLock<Vec<SliCounter>>,
     gauges: Mutex<TenantGauges>,
     disruption: Mutex<Option<Disruption>>,
+    pub freeze: LastFreeze,
 }
 
 impl SliCounters {

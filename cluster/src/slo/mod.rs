@@ -3,6 +3,7 @@
 
 mod counters;
 mod definition;
+mod freeze;
 pub mod history;
 mod measurements;
 mod probes;
@@ -10,6 +11,7 @@ mod status;
 
 pub use counters::{Disruption, EventCounts, RecoveryCounts, SliCounters, SliSample, TenantGauges, RECOVERY_PERIOD};
 pub use definition::{BudgetingMethod, Objective, SloIndicator, SloKeyError};
+pub use freeze::LastFreeze;
 pub use measurements::{slo_of_history, EarlierMeasurement};
 pub use probes::{ProbeState, ProbeSubject, PROBE_DEVICE};
 pub use status::{BurnLevel, BurnRule, SloStatus};

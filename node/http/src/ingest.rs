@@ -95,7 +95,9 @@ async fn record(
     if result.as_ref().err().is_none_or(crate::slos::is_server_failure) {
         meter.slis.record(
             cluster::slo::SloIndicator::Ingest,
-            result.is_ok().then(|| started.elapsed()),
+            result
+                .is_ok()
+                .then(|| started.elapsed() + meter.slis.freeze.wait_before(started)),
             count,
         );
     }

@@ -95,6 +95,10 @@ impl DeviceBacklog {
         }))
     }
 
+    pub(super) fn is_arriving(&self) -> bool {
+        self.connected_at.elapsed().as_secs_f32() <= BACKLOG_SECS_MAX
+    }
+
     /// Adds a stored message. Returns whether the backlog is complete.
     pub(super) fn push(&mut self, now: Instant, latency: Duration, is_repeated: bool) -> bool {
         let latency = latency.as_secs_f32();

@@ -21,7 +21,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
             return;
         };
         let (now, latency) = (self.now, latency + finished.held);
-        self.slot.meter().slis.record(Ingest, Some(latency), 1);
+        let slis = &self.slot.meter().slis;
+        // The backlog of a device that has just reconnected is dated back by itself.
+        let unread = match &self.backlog {
+            Some(backlog) if backlog.is_arriving() => Duration::ZERO,
+            _ => slis.freeze.wait_before(finished.since),
+        };
+        slis.record(Ingest, Some(latency + unread), 1);
         if self.backlog.as_mut().is_some_and(|it| it.push(now, latency, repeated)) {
             self.count_backlog();
         }

@@ -6,6 +6,7 @@ mod accounting;
 mod alarms;
 mod cursors;
 mod evaluator;
+mod freeze_watch;
 mod freshness;
 mod observation;
 mod overdue;
@@ -61,6 +62,7 @@ async fn run(cluster: Cluster) {
         evaluator::run(&cluster, objectives.clone(), overdue),
         overdue::run(&cluster, objectives.clone(), report),
         shard_probe::run(&cluster, objectives.clone()),
+        freeze_watch::run(&cluster),
         freshness::run(&cluster, objectives)
     );
 }
