@@ -66,6 +66,22 @@ impl Cluster {
         }
     }
 
+    /// Counts clients that a listener has failed before they could name a tenant. They are divided among the tenants
+    /// as its earlier clients were.
+    pub fn count_failed_handshakes(&self, listener: &str, failures: u64) {
+        let meters = self.meters().all();
+        let clients: u64 = meters.iter().map(|(_, it)| it.slis.listeners.clients(listener)).sum();
+        if clients == 0 {
+            return metrics::counter!("holdfast_slo_unattributed_refusals_total").increment(failures);
+        }
+        for (tenant, meter) in meters {
+            if self.freshness().writes.is_open(tenant) {
+                let share = meter.slis.listeners.take_share(listener, failures, clients);
+                meter.slis.record(SloIndicator::Ingest, None, share);
+            }
+        }
+    }
+
     /// Makes this node's replicas remember the messages to devices that end later than `threshold`.
     pub fn keep_late_deliveries(&self, threshold: Option<Duration>) {
         for group in self.running.router.groups() {

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use super::usage::{scan_current, NodeSliSample, SampleSlis};
 use super::{NodeRequest, RequestService};
 pub use crate::shard::late_deliveries::OverdueQuery;
-use crate::slo::{ProbeSubject, RecoveryCounts};
+use crate::slo::{ListenerSet, ProbeSubject, RecoveryCounts, SloIndicator};
 
 /// Evaluations are 5 s apart, so a longer time means that one has failed.
 const EVALUATION_DELAY_MAX: Duration = Duration::from_secs(9);
@@ -30,6 +30,8 @@ pub struct NodeProbeSample {
     pub downtime: BTreeMap<ProbeSubject, Duration>,
     /// By tenant, SLO name and [`crate::slo::Objective::since`].
     pub recovery: BTreeMap<TenantId, BTreeMap<(String, Timestamp), RecoveryCounts>>,
+    /// Of the tenants with an `ingest` SLO.
+    pub listeners: BTreeMap<TenantId, ListenerSet>,
 }
 
 impl NodeRequest for SampleProbes {
@@ -43,7 +45,10 @@ impl NodeRequest for SampleProbes {
         }
         let recovery = meters.all().into_iter();
         let recovery = recovery.map(|(tenant, meter)| (tenant, meter.slis.sample_recovery()));
+        let counted = meters.all().into_iter();
+        let counted = counted.filter(|(_, meter)| meter.slis.is_counting(SloIndicator::Ingest));
         Ok(NodeProbeSample {
+            listeners: counted.map(|(tenant, it)| (tenant, it.slis.listeners.used())).collect(),
             recovery: recovery.filter(|(_, counts)| !counts.is_empty()).collect(),
             downtime: meters.probes.downtime(Instant::now(), self.since_evaluation),
             slis: SampleSlis.handle(service).await?,

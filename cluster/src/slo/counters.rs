@@ -11,7 +11,7 @@ use actors::time::Timestamp;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::{LastFreeze, Objective, SloIndicator};
+use super::{LastFreeze, ListenerUse, Objective, SloIndicator};
 
 /// How long devices may take to reconnect after a disruption.
 pub const RECOVERY_PERIOD: Duration = Duration::from_secs(300);
@@ -109,6 +109,7 @@ pub struct SliCounters {
     gauges: Mutex<TenantGauges>,
     disruption: Mutex<Option<Disruption>>,
     pub freeze: LastFreeze,
+    pub listeners: ListenerUse,
 }
 
 impl SliCounters {

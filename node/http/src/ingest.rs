@@ -84,6 +84,11 @@ async fn record(
     let meter = check_rate_limit(&context.app, device.tenant)?;
     meter.take(messages, Instant::now());
     meter.count(messages);
+    let is_tls = context
+        .request
+        .conn_data::<crate::worker::Encrypted>()
+        .is_some_and(|it| it.0);
+    meter.slis.listeners.note(if is_tls { "https" } else { "http" });
     let (started, count) = (
         Instant::now(),
         match &command {

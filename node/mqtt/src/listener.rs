@@ -592,6 +592,9 @@ async fn admit_client(
     match admitted {
         Some(AdmittedClient::Device(admitted)) => {
             enable_tcp_keepalive(socket.stream(), admitted.keep_alive_secs);
+            for listener in socket.stream().listeners() {
+                admitted.slot.meter().slis.listeners.note(listener);
+            }
             return Some(Box::new(MqttConnection::new(shared, socket, *admitted)));
         }
         Some(AdmittedClient::Registration(registration)) => Box::pin(registration.serve(&mut socket)).await,

@@ -188,6 +188,18 @@ impl ClientStream {
         }
     }
 
+    /// The keys in `[listen]` through which the client may have come.
+    pub(super) fn listeners(&self) -> &'static [&'static str] {
+        match (self, self.is_private()) {
+            (Self::Bare(ClientTransport::Pipe(_)), false) => &["amqp"],
+            (Self::Bare(ClientTransport::Pipe(_)), true) => &["amqps"],
+            (Self::Bare(_), false) => &["mqtt"],
+            (Self::Bare(_), true) => &["mqtts"],
+            (Self::WebSocket(_), false) => &["ws"],
+            (Self::WebSocket(_), true) => &["wss", "https"],
+        }
+    }
+
     /// Returns the underlying TCP socket, if there is one.
     pub fn tcp(&self) -> Option<&TcpStream> {
         self.transport().tcp()

@@ -3,7 +3,7 @@
 use actors::id::GatewayId;
 use actors::time::Timestamp;
 use cluster::slo::history::{SloHead, SloTotals, MINUTE_MS};
-use cluster::slo::{EventCounts, Objective, RecoveryCounts, SloIndicator, RECOVERY_PERIOD};
+use cluster::slo::{EventCounts, ListenerSet, Objective, RecoveryCounts, SloIndicator, RECOVERY_PERIOD};
 
 use crate::cursors::{overdue_until, take_growth, HeadValue};
 use crate::overdue::OverdueCount;
@@ -11,6 +11,8 @@ use crate::overdue::OverdueCount;
 /// Downtime costs at least one bad event in this time, so that it counts without traffic.
 const DOWN_MS_PER_EVENT_MAX: f64 = 5_000.0;
 const EVALUATION_INTERVAL_MS: u64 = 5_000;
+/// A failing listener is downtime once this many messages were due since the last one.
+const MISSED_EVENTS_MIN: f64 = 2.0;
 
 /// What happened since the previous evaluation.
 #[derive(Default)]
@@ -23,8 +25,10 @@ pub struct SloObservation {
     pub overdue: Option<OverdueCount>,
     /// The downtime of the shards, or of the whole cluster.
     pub down_ms: u64,
-    /// How long a listener failed on all nodes.
+    /// How long one of `listeners` failed on all nodes.
     pub listener_down_ms: u64,
+    /// Those that the tenant's devices have used.
+    pub listeners: ListenerSet,
     /// The usual rates, at which downtime is charged.
     pub events_per_ms: f64,
     pub good_events_per_ms: f64,
@@ -51,6 +55,12 @@ pub fn advance(head: &mut SloHead, objective: &Objective, mut observed: SloObser
     // The failures that were seen during the downtime are part of the estimate.
     let unseen = charge_downtime(head, objective, &mut observed, events.good).saturating_sub(events.bad);
     events.bad += unseen;
+    if objective.indicator == SloIndicator::Ingest && observed.listeners != ListenerSet::default() {
+        HeadValue::Listeners.write(head, observed.listeners.0);
+        if events.good > 0 {
+            HeadValue::LastGood.write(head, observed.at.0);
+        }
+    }
     if objective.indicator == SloIndicator::Ingest && objective.threshold.is_some() {
         recovery.failed += unseen;
         count_delayed(head, observed.at, &mut events, recovery);
@@ -79,9 +89,13 @@ pub fn advance(head: &mut SloHead, objective: &Objective, mut observed: SloObser
 fn charge_downtime(head: &SloHead, objective: &Objective, observed: &mut SloObservation, good: u64) -> u64 {
     let elapsed_ms = observed.at.0.saturating_sub(head.totals.time_ms).max(observed.down_ms);
     let mut rate = observed.events_per_ms;
-    // A tenant whose messages keep arriving does not use the listener, or has its refused connections counted.
+    // A tenant whose messages keep arriving has only its failed connections counted.
     let has_slowed = 2.0 * good as f64 <= observed.good_events_per_ms * elapsed_ms as f64;
-    if observed.listener_down_ms > observed.down_ms && has_slowed {
+    // A pause is usual for a tenant that sends rarely.
+    let quiet_ms = observed.at.0.saturating_sub(HeadValue::LastGood.read(head));
+    let usual = observed.good_events_per_ms;
+    let is_overdue = usual == 0.0 || usual * quiet_ms as f64 >= MISSED_EVENTS_MIN;
+    if observed.listener_down_ms > observed.down_ms && has_slowed && is_overdue {
         (observed.down_ms, rate) = (observed.listener_down_ms, observed.good_events_per_ms);
     }
     // If the evaluation had to wait for the end of an outage, the last messages of the outage were still in time.
@@ -160,6 +174,22 @@ mod tests {
                 (it.sampled, it.listener_down_ms) = (EventCounts { good, bad }, 5_000)
             });
             assert_eq!((bad, head.totals.down_ms), expected);
+        }
+    }
+
+    #[test]
+    fn a_failing_listener_is_not_downtime_between_rare_messages() {
+        // A message is due every 16 s.
+        for (pause_secs, expected_ms) in [(15, 0), (30, 0), (40, 10_000)] {
+            let mut head = SloHead::new(Timestamp(1));
+            for secs in (0..=pause_secs).step_by(5) {
+                evaluate(&mut head, "ingest", |it| {
+                    (it.listeners, it.listener_down_ms) = (ListenerSet(1), 5_000);
+                    it.good_events_per_ms = 1.0 / 16_000.0;
+                    it.sampled = EventCounts::of(true, u64::from(secs == 0));
+                });
+            }
+            assert_eq!(head.totals.down_ms, expected_ms, "{pause_secs}");
         }
     }
 

@@ -22,6 +22,10 @@ pub enum HeadValue {
     Revoked = 3,
     /// When the previous two are discarded.
     RecoveryEnd = 4,
+    /// The [`cluster::slo::ListenerSet`] of the tenant's devices, which a node does not know after a restart.
+    Listeners = 5,
+    /// The last evaluation that found a good message.
+    LastGood = 6,
 }
 
 impl HeadValue {

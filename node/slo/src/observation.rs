@@ -12,11 +12,12 @@ use actors::time::{ClockSteps, Timestamp};
 use cluster::requests::slos::{NodeProbeSample, SampleProbes};
 use cluster::requests::usage::SampleSlis;
 use cluster::slo::history::{SloHead, SloKey};
-use cluster::slo::{EventCounts, Objective, ProbeSubject, SloIndicator, HISTORY_SHARD};
+use cluster::slo::{EventCounts, ListenerSet, Objective, ProbeSubject, SloIndicator, HISTORY_SHARD};
 use cluster::Cluster;
 use futures::future::join_all;
 
 use crate::accounting::SloObservation;
+use crate::cursors::HeadValue;
 use crate::overdue::OverdueReport;
 use crate::Objectives;
 
@@ -84,7 +85,9 @@ impl ClusterSample {
     pub fn observe(&self, slo: &SloKey, objective: &Objective, head: &SloHead) -> SloObservation {
         let elapsed_ms = self.clock_steps.elapsed_ms(Timestamp(head.totals.time_ms), self.at);
         let nodes = self.nodes.iter().map(|(_, it)| (it.slis.uptime, &it.downtime));
-        let downtime = ProbedDowntime::of(nodes, self.window);
+        let used = self.nodes.iter().filter_map(|(_, it)| it.listeners.get(&slo.0));
+        let listeners = ListenerSet(used.fold(HeadValue::Listeners.read(head), |all, it| all | it.0));
+        let downtime = ProbedDowntime::of(nodes, self.window, listeners);
         let (probed_ms, listener_down_ms) = match objective.indicator {
             SloIndicator::Ingest => (downtime.telemetry_ms, downtime.listener_ms.min(elapsed_ms)),
             _ => (downtime.shards_ms, 0),
@@ -124,6 +127,7 @@ impl ClusterSample {
             overdue: self.overdue.get(slo).copied(),
             down_ms,
             listener_down_ms,
+            listeners,
             ..SloObservation::default()
         }
     }
@@ -144,6 +148,7 @@ async fn sample(cluster: &Cluster, node: NodeId, since_evaluation: Duration) -> 
         slis: rpc.node(node, SampleSlis, SAMPLE_TIMEOUT).await?,
         downtime,
         recovery: BTreeMap::new(),
+        listeners: BTreeMap::new(),
     })
 }
 
@@ -152,13 +157,17 @@ async fn sample(cluster: &Cluster, node: NodeId, since_evaluation: Duration) -> 
 struct ProbedDowntime {
     shards_ms: u64,
     telemetry_ms: u64,
-    /// Of the worst listener.
+    /// Of the worst listener that the tenant needs.
     listener_ms: u64,
 }
 
 impl ProbedDowntime {
     /// Takes the uptime and the results of each node. Before its start, a node was down.
-    fn of<'a>(nodes: impl Iterator<Item = (Duration, &'a BTreeMap<ProbeSubject, Duration>)>, window: Duration) -> Self {
+    fn of<'a>(
+        nodes: impl Iterator<Item = (Duration, &'a BTreeMap<ProbeSubject, Duration>)>,
+        window: Duration,
+        listeners: ListenerSet,
+    ) -> Self {
         let mut shortest = BTreeMap::new();
         for (uptime, results) in nodes {
             let all = [&ProbeSubject::Shards, &ProbeSubject::Telemetry].into_iter();
@@ -168,6 +177,10 @@ impl ProbedDowntime {
                 *ms = (down.as_millis() as u64).min(*ms);
             }
         }
+        shortest.retain(|subject, _| match subject {
+            ProbeSubject::Listener(name) => listeners.may_need(name),
+            _ => true,
+        });
         Self {
             shards_ms: shortest.remove(&ProbeSubject::Shards).unwrap_or(0),
             telemetry_ms: shortest.remove(&ProbeSubject::Telemetry).unwrap_or(0),
@@ -187,8 +200,18 @@ mod tests {
         let results = |down: [u64; 3]| subjects.iter().cloned().zip(down.map(Duration::from_secs)).collect();
         let nodes: Vec<(_, BTreeMap<_, _>)> = nodes.iter().map(|it| (it.0, results(it.1))).collect();
         let nodes = nodes.iter().map(|(uptime, it)| (Duration::from_secs(*uptime), it));
-        let found = ProbedDowntime::of(nodes, Duration::from_secs(10));
+        let found = ProbedDowntime::of(nodes, Duration::from_secs(10), ListenerSet::default());
         assert_eq!((found.shards_ms, found.listener_ms), (shards * 1000, listener * 1000));
+    }
+
+    #[test]
+    fn only_the_listeners_of_the_tenant_count() {
+        let window = Duration::from_secs(10);
+        let results = BTreeMap::from([(ProbeSubject::Listener("mqtts".to_owned()), window)]);
+        for (used, expected) in [(0b00, 10_000), (0b01, 0), (0b10, 10_000), (0b11, 10_000)] {
+            let found = ProbedDowntime::of([(window, &results)].into_iter(), window, ListenerSet(used));
+            assert_eq!(found.listener_ms, expected, "{used}");
+        }
     }
 
     #[test]

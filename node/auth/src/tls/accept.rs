@@ -2,6 +2,8 @@
 
 use std::future::Future;
 use std::io;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -46,6 +48,23 @@ impl TlsListenerKind {
     }
 }
 
+/// The handshakes that clients began and that failed, on the listeners for devices.
+static FAILED_HANDSHAKES: [(&str, AtomicU64); 4] = [
+    ("mqtts", AtomicU64::new(0)),
+    ("wss", AtomicU64::new(0)),
+    ("https", AtomicU64::new(0)),
+    ("amqps", AtomicU64::new(0)),
+];
+
+fn failed_handshakes(listener: &str) -> Option<&'static AtomicU64> {
+    FAILED_HANDSHAKES.iter().find(|it| it.0 == listener).map(|it| &it.1)
+}
+
+/// How many handshakes have failed on a listener for devices since the previous call.
+pub fn take_failed_handshakes(listener: &str) -> u64 {
+    failed_handshakes(listener).map_or(0, |it| it.swap(0, Relaxed))
+}
+
 /// Handshake limits shared by several listeners.
 #[derive(Clone)]
 pub struct TlsHandshakeLimiter {
@@ -88,6 +107,9 @@ impl TlsHandshakeLimiter {
             Ok(Err(TlsHandshakeFailure { error, stream })) => {
                 tracing::debug!(listener = listener.name(), %error, "TLS handshake failed");
                 if let Some(stream) = stream {
+                    if let Some(failed) = failed_handshakes(listener.name()) {
+                        failed.fetch_add(1, Relaxed);
+                    }
                     report(|| describe_failure(&error).over(listener.name(), peer));
                     let _ = tokio::time::timeout(CLOSE_TIMEOUT, close_gracefully(stream)).await;
                 }

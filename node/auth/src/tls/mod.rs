@@ -13,7 +13,7 @@ mod hello;
 mod proof;
 mod server;
 
-pub use accept::{TlsHandshakeLimiter, TlsListenerKind, TlsStream};
+pub use accept::{take_failed_handshakes, TlsHandshakeLimiter, TlsListenerKind, TlsStream};
 pub use authority::{
     check_roots, decode_root, encode_root, verify_with_ca, CertificateIdentity, DeviceTrustStore, RootTenants,
     ScopedIdentity,

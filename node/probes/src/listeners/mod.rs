@@ -14,7 +14,7 @@ use cluster::Cluster;
 use futures::future::LocalBoxFuture;
 use node_api::dependencies::DependencyState;
 use node_auth::proxy::ProxyNetworks;
-use node_auth::tls::ServerTls;
+use node_auth::tls::{take_failed_handshakes, ServerTls};
 use node_base::observe::metrics::names;
 use node_config::Listen;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
@@ -94,6 +94,9 @@ impl ListenerProbe {
     pub async fn follow_slos(&self, monitor: &DependencyMonitor) {
         let mut has_slo = self.cluster.meters().probes.has_ingest_slo.subscribe();
         while has_slo.changed().await.is_ok() {
+            for listener in &self.listeners {
+                take_failed_handshakes(listener.name);
+            }
             monitor.request_probes();
             if !*has_slo.borrow_and_update() {
                 self.forget();
@@ -157,6 +160,11 @@ impl DependencyProbe for ListenerProbe {
                 started,
                 is_down.into(),
             );
+            // While the probe accepts the certificate, a failed handshake is the client's fault. One is the probe's own.
+            let handshakes = take_failed_handshakes(listener.name).saturating_sub(1);
+            if handshakes > 0 && error.as_ref().is_some_and(is_tls_error) {
+                self.cluster.count_failed_handshakes(listener.name, handshakes);
+            }
             failures.extend(error.map(|error| describe(listener, &error)));
         }
         if !self.is_configured() {
@@ -175,6 +183,10 @@ impl DependencyProbe for ListenerProbe {
     async fn wait(&self) {
         sleep(INTERVAL).await;
     }
+}
+
+fn is_tls_error(error: &io::Error) -> bool {
+    error.get_ref().is_some_and(|it| it.is::<rustls::Error>())
 }
 
 fn describe(listener: &ProbedListener, error: &io::Error) -> String {
