@@ -88,8 +88,9 @@ pub fn not_found(kind: DefinitionKind, name: &str) -> HttpProblem {
         Dashboard => ProblemKind::DashboardNotFound,
         Edge => ProblemKind::EdgeNotFound,
         RetentionPolicy => return missing(ProblemKind::RetentionPolicyNotFound),
+        ModelAssignment => return missing(ProblemKind::AssignmentNotFound),
         Restore | RootKeyUse | Conflict | Allocation | Settings | NodeSettings | StampRetention | StoreMarker
-        | TestRun | TestDrain | StampDeviceRoots | EdgeSettings | ModelSettings | ModelAssignment => {
+        | TestRun | TestDrain | StampDeviceRoots | EdgeSettings | ModelSettings => {
             return missing(ProblemKind::NotFound)
         }
         DeviceCa => return crate::ca::missing(),

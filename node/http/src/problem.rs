@@ -97,6 +97,7 @@ kinds! {
     ModelNotFound = 404 "model-not-found" "The tenant has no such model";
     SloNotFound = 404 "slo-not-found" "The tenant has no such SLO";
     DashboardNotFound = 404 "dashboard-not-found" "The tenant has no such dashboard";
+    AssignmentNotFound = 404 "assignment-not-found" "The tenant has no such standing assignment";
     DecoderNotFound = 404 "decoder-not-found" "The tenant has no such decoder";
     AlarmNotFound = 404 "alarm-not-found" "There is no such alarm or notification";
     RetentionPolicyNotFound = 404 "retention-policy-not-found" "The tenant has no such retention policy";
