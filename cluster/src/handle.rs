@@ -4,6 +4,7 @@
 mod edge_capacity;
 mod edge_children;
 mod edge_disk;
+mod elections;
 mod features;
 mod forwarding;
 mod history;

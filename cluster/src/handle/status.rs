@@ -6,6 +6,7 @@ use actors::id::{NodeId, ShardId, ShardMap};
 use actors::level::Level;
 use actors::time::Timestamp;
 
+use super::elections::reports_after_elections;
 use crate::api::{ClusterNodeStatus, ClusterStatus, NodeState, ReplicaMoveProgress, ShardGroupStatus, TokenStatus};
 use crate::catalog::{Catalog, NodeRecord, NodeStage};
 use crate::fitness::unready;
@@ -25,7 +26,7 @@ pub async fn collect_status(running: &RunningNode) -> ClusterStatus {
         nodes.dedup();
     }
     let (reports, progress) = tokio::join!(
-        reports::fetch(&running.rpc, nodes.into_iter().collect()),
+        reports_after_elections(nodes.into_iter().collect(), |nodes| reports::fetch(&running.rpc, nodes)),
         reports::fetch_progress(&running.rpc, &catalog)
     );
     let with_progress = |status: ShardGroupStatus| ShardGroupStatus {
@@ -53,7 +54,9 @@ pub async fn collect_status(running: &RunningNode) -> ClusterStatus {
     let own = running.service.catalog.get().map(status_of);
     // A node without a catalog replica uses the catalog leader's report.
     let leading = |report: &&NodeReport| report.catalog.as_ref().is_some_and(|c| c.leader == Some(report.node));
-    let own = own.or_else(|| reports.values().find(leading)?.catalog.clone());
+    let reported = reports.values().find(leading).and_then(|report| report.catalog.clone());
+    // A follower learns the result of an election after the winner.
+    let own = own.clone().filter(|own| own.leader.is_some()).or(reported).or(own);
     let catalog_status = own.map(|own| {
         let led = own.leader.and_then(|leader| reports.get(&leader)?.catalog.clone());
         let faults = reports
