@@ -1,0 +1,173 @@
+//! Commits a new session generation in the device's shard.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use actors::device::{Command, CommandResponse, OpenSession, SessionSubscription};
+use actors::id::DeviceKey;
+use actors::ports::CallError;
+use cluster::quota::ConnectionSlot;
+use node_trace::DeviceTracer;
+
+use crate::closer;
+use crate::mailbox::{ConnectionMailbox, OWN_CHANNEL};
+use crate::port::call_device;
+use crate::reasons::{self, ConnectRejection};
+use crate::shared::GatewayContext;
+
+pub(super) struct OpenedMqttSession {
+    pub(super) key: DeviceKey,
+    pub(super) slot: ConnectionSlot,
+    pub(super) mailbox: Arc<ConnectionMailbox>,
+    pub(super) generation: u64,
+    pub(super) session_present: bool,
+    pub(super) expiry_secs: u32,
+    pub(super) subscriptions: Vec<SessionSubscription>,
+    pub(super) messages: u32,
+    pub(super) desired: u64,
+}
+
+/// Registers the mailbox before opening the session, so that no takeover downlink for the new generation is missed.
+pub(super) async fn commit(
+    shared: &Arc<GatewayContext>,
+    (key, slot): (DeviceKey, ConnectionSlot),
+    open: OpenSession,
+    tracer: Option<&DeviceTracer>,
+) -> Result<OpenedMqttSession, ConnectRejection> {
+    let mailbox = Arc::new(ConnectionMailbox::default());
+    let entry = RegistryEntryGuard::new(shared, &key, &mailbox);
+    let answer = open_until(shared, &key, Box::new(open), tracer).await?;
+    let CommandResponse::SessionOpened {
+        generation,
+        session_present,
+        expiry_secs,
+        subscriptions,
+        messages,
+        desired,
+    } = answer
+    else {
+        return Err(ConnectRejection::Unavailable);
+    };
+    shared.registry.opened(&key, &mailbox, generation);
+    entry.keep();
+    Ok(OpenedMqttSession {
+        key,
+        slot,
+        mailbox,
+        generation,
+        session_present,
+        expiry_secs,
+        subscriptions,
+        messages,
+        desired,
+    })
+}
+
+/// Removes the registry entry on drop, unless the session was opened.
+struct RegistryEntryGuard<'a> {
+    shared: &'a GatewayContext,
+    key: &'a DeviceKey,
+    mailbox: &'a Arc<ConnectionMailbox>,
+    kept: bool,
+}
+
+impl<'a> RegistryEntryGuard<'a> {
+    fn new(shared: &'a GatewayContext, key: &'a DeviceKey, mailbox: &'a Arc<ConnectionMailbox>) -> Self {
+        shared.registry.opening(key, mailbox, OWN_CHANNEL);
+        Self {
+            shared,
+            key,
+            mailbox,
+            kept: false,
+        }
+    }
+
+    fn keep(mut self) {
+        self.kept = true;
+    }
+}
+
+impl Drop for RegistryEntryGuard<'_> {
+    fn drop(&mut self) {
+        if !self.kept {
+            self.shared.registry.remove(self.key, self.mailbox);
+        }
+    }
+}
+
+/// A module connects only while the device that it was created for exists, is enabled and is not revoked.
+async fn check_module(shared: &GatewayContext, module: &DeviceKey, device: &DeviceKey) -> Result<(), CallError> {
+    use actors::device::{Refusal, RegistrationStatus};
+    if shared.devices.level() >= actors::level::Level::SECURITY {
+        let read = |key| call_device(&*shared.devices, key, Command::ReadDevice);
+        if let (CommandResponse::Device(device), CommandResponse::Device(module)) =
+            (read(device).await?.answer, read(module).await?.answer)
+        {
+            if device.status == RegistrationStatus::Enabled
+                && device.credentials != actors::device::CredentialsKind::Issued(None)
+                && device.created_at <= module.created_at
+            {
+                return Ok(());
+            }
+        }
+    }
+    Err(CallError::Refused(Refusal::NotRegistered))
+}
+
+async fn open_until(
+    shared: &Arc<GatewayContext>,
+    key: &DeviceKey,
+    open: Box<OpenSession>,
+    tracer: Option<&DeviceTracer>,
+) -> Result<CommandResponse, ConnectRejection> {
+    let connect_id = open.connect_id;
+    let command = Command::OpenSession(open);
+    let limits = &shared.limits;
+    // The command is forwarded, waits for the proposal or read in flight, and is then committed.
+    let deadline = Instant::now() + limits.open_timeout + 4 * shared.devices.round_trip_max();
+    let mut pause = limits.retry_min;
+    let mut in_doubt = false;
+    let limiter = shared.limiters.for_shard(shared.devices.shard_of(key));
+    let rejection = loop {
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        // Held for one attempt only, so that a shard without a leader does not block others here.
+        let Ok(permit) = tokio::time::timeout(remaining, limiter.opening.acquire()).await else {
+            break ConnectRejection::Busy;
+        };
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        let call = async {
+            if let Some(device) = key.parent() {
+                Box::pin(check_module(shared, key, &device)).await?;
+            }
+            call_device(&*shared.devices, key, command.clone()).await
+        };
+        let timer = tracer.map(|tracer| tracer.clone().time(&command));
+        let result = tokio::time::timeout(remaining, call)
+            .await
+            .unwrap_or(Err(CallError::Unknown));
+        if let Some(timer) = timer {
+            timer.finish(&result);
+        }
+        let error = match result {
+            Ok(reply) => match reply.answer {
+                CommandResponse::Refused(refusal) => CallError::Refused(refusal),
+                answer => return Ok(answer),
+            },
+            Err(error) => error,
+        };
+        in_doubt |= error == CallError::Unknown;
+        if let Some(rejection) = reasons::connect_rejection(&error) {
+            break rejection;
+        }
+        if Instant::now() + pause >= deadline {
+            break ConnectRejection::Unavailable;
+        }
+        drop(permit);
+        tokio::time::sleep(pause).await;
+        pause = (pause * 2).min(limits.retry_max);
+    };
+    if in_doubt {
+        closer::close_orphan(shared, key.clone(), connect_id);
+    }
+    Err(rejection)
+}
