@@ -1,10 +1,13 @@
 //! Installs the rules, tables and decoders from upstream in the edge's catalog.
 
+use std::time::Duration;
+
 use actors::id::TenantId;
 use actors::rules::DetectorKind;
 use cluster::api::digest_of;
 use cluster::catalog::{DefinitionChange, DefinitionKind};
 use serde_json::{Map, Value};
+use tokio::time::Instant;
 
 use super::EdgeUplink;
 use crate::calls::administer;
@@ -12,10 +15,49 @@ use crate::protocol::{EdgeDefinition, EdgeError, EdgeRequest};
 use crate::Result;
 
 const DESTINATION_KINDS: [&str; 4] = ["webhook", "email", "mqtt", "kafka"];
+/// A notification that takes longer fails its poll, which causes a resync.
+const NOTIFICATION_DELAY_MAX: Duration = Duration::from_secs(30);
+
+/// The list that upstream last sent.
+///
+/// Upstream selects it by the edge's devices, which the edge reads at another instant. If a device was away for just
+/// that instant, the list lacks its rules while its mirror shows no change. The only sign is a notification soon after.
+#[derive(Default)]
+pub(super) struct KnownDefinitions {
+    list: Vec<EdgeDefinition>,
+    /// Whether the current round of synchronization has fetched a list that may have this defect.
+    is_new: bool,
+    unsettled_until: Option<Instant>,
+}
+
+impl KnownDefinitions {
+    /// Whether a notification that has arrived by now may concern a change that raced with the list.
+    pub(super) fn is_unsettled(&self) -> bool {
+        self.unsettled_until > Some(Instant::now())
+    }
+
+    pub(super) fn end_round(&mut self) {
+        if std::mem::take(&mut self.is_new) {
+            self.unsettled_until = Some(Instant::now() + NOTIFICATION_DELAY_MAX);
+        }
+    }
+}
 
 impl EdgeUplink {
-    /// `known` is the list that upstream last sent.
-    pub(super) async fn sync_definitions(&self, known: &mut Vec<EdgeDefinition>) -> Result<()> {
+    pub(super) async fn sync_definitions(&self, known: &mut KnownDefinitions) -> Result<()> {
+        known.is_new = true;
+        self.install_definitions(&mut known.list).await
+    }
+
+    /// Fetches the list again. An unchanged one does not extend the time in which notifications cause this.
+    pub(super) async fn confirm_definitions(&self, known: &mut KnownDefinitions) -> Result<()> {
+        let before = digest_of(&known.list);
+        self.install_definitions(&mut known.list).await?;
+        known.is_new |= digest_of(&known.list) != before;
+        Ok(())
+    }
+
+    async fn install_definitions(&self, known: &mut Vec<EdgeDefinition>) -> Result<()> {
         if !self.work.borrow().has_rules {
             known.clear();
         } else if let Some(new) = self

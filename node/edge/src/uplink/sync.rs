@@ -14,11 +14,12 @@ use futures::future::join_all;
 use futures::{stream, StreamExt};
 use tokio::time::{sleep, timeout_at, Instant};
 
+use super::definitions::KnownDefinitions;
 use super::parking::ReplayMode;
 use super::whole::{awaited_report, ReportWaits};
 use super::{local_key, EdgeUplink, RoutineCheck, SyncWork};
 use crate::calls::{call_for_state, read_state};
-use crate::protocol::{EdgeDefinition, EdgeError, EdgeRequest, FetchResult, FETCH_DEVICES_MAX};
+use crate::protocol::{EdgeError, EdgeRequest, FetchResult, FETCH_DEVICES_MAX};
 use crate::{Result, DEADLINE};
 
 /// How often devices are checked whose twin waits for an upload.
@@ -31,8 +32,7 @@ struct SyncProgress {
     /// The devices that could not be mirrored, when to try again, and their consecutive failures.
     failed: BTreeMap<DeviceId, (EdgeError, Instant, u32)>,
     reports: ReportWaits,
-    /// As upstream last sent them.
-    definitions: Vec<EdgeDefinition>,
+    definitions: KnownDefinitions,
     /// The last era for which the definitions were fetched before the devices.
     definitions_era: Option<u64>,
     /// The era in which the mirrors were last compared.
@@ -108,6 +108,7 @@ impl EdgeUplink {
     async fn sync_round(&self, mut work: SyncWork, progress: &mut SyncProgress) -> Result<()> {
         // A rule or a device that was removed and restored meanwhile has lost its alarms only upstream.
         progress.has_reported_alarms &= !work.needs_definitions && !work.needs_resync;
+        let may_lack_rules = work.has_rules && !work.changed.is_empty() && progress.definitions.is_unsettled();
         let mut compared_era = progress.era;
         let check = work.check;
         let is_due = |part| work.needs_resync || check == Some(part);
@@ -160,6 +161,10 @@ impl EdgeUplink {
             progress,
         )
         .await?;
+        if may_lack_rules {
+            self.confirm_definitions(&mut progress.definitions).await?;
+        }
+        progress.definitions.end_round();
         progress.era = compared_era;
         if !progress.has_reported_alarms && self.mirrors_whole_devices() {
             self.report_open_alarms().await?;
