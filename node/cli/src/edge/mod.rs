@@ -183,7 +183,13 @@ fn print<T>(response: ApiResponse<T>, mode: OutputMode, as_text: fn(&T)) {
 }
 
 async fn caught_up(client: &ApiClient, name: &str) -> Result<(), CliError> {
-    // Only a later contact shows changes and messages from just before this call.
+    // The first contact may only be collecting the notifications, with a status from before them.
+    await_report(client, name).await?;
+    await_report(client, name).await
+}
+
+/// Waits for a contact after this call that reports no earlier backlog and no pending changes.
+async fn await_report(client: &ApiClient, name: &str) -> Result<(), CliError> {
     let (before, mut first_later) = (client.edge(name).await?.body.last_contact, None);
     client.refresh_edge(name).await?;
     loop {
