@@ -9,7 +9,9 @@ use super::rule_set::Tables;
 use super::telemetry_input::{InputOrigin, TelemetryInput};
 use super::AnomalyDetector;
 use super::{Rule, RuleTrigger, TenantRules};
-use crate::device::{device_view, split_model, CloseCause, DeviceState, DeviceView, Event, TwinSection};
+use crate::device::{
+    device_view, split_model, CloseCause, DeviceState, DeviceView, Event, TwinSection, TwinView, MODEL,
+};
 use crate::event_time::TimeError;
 use crate::expr::{value_of, Aggregate, ExprSubject, ExprValue, FieldPath, NameRoot, NotLoaded};
 use crate::id::DeviceId;
@@ -34,7 +36,7 @@ pub(super) struct DeviceEvalData {
 }
 
 /// The cached data is valid as long as this key is unchanged.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
 struct EvalCacheKey {
     rules: u64,
     twin: u64,
@@ -113,7 +115,7 @@ impl DeviceEvalData {
             .json
             .as_deref()
             .filter(|_| !models.is_empty());
-        let mut cached = Self {
+        let cached = Self {
             model: reported.and_then(|json| models.get(&split_model(json).1?)),
             cache_key,
             view,
@@ -121,8 +123,12 @@ impl DeviceEvalData {
             applicable: Vec::new(),
             groups: Vec::new(),
         };
+        cached.with_applicable_rules(rules)
+    }
+
+    fn with_applicable_rules(mut self, rules: &TenantRules) -> Self {
         let context = EvalContext {
-            subject: EvalSubject::Device(&cached),
+            subject: EvalSubject::Device(&self),
             input: None,
             sums: &[],
             detectors: &[],
@@ -144,10 +150,34 @@ impl DeviceEvalData {
         let is_counted = |(index, applicable): (usize, bool)| {
             applicable && (rules.all[index].per.is_none() || groups[index].is_some())
         };
-        cached.applicable = applicable.into_iter().enumerate().map(is_counted).collect();
-        cached.groups = groups;
-        cached
+        self.applicable = applicable.into_iter().enumerate().map(is_counted).collect();
+        self.groups = groups;
+        self
     }
+}
+
+/// The ids of the actors that represent the groups of which the device is a member now.
+pub fn groups_of(rules: &TenantRules, view: DeviceView, twin: &TwinView) -> Vec<DeviceId> {
+    let document = |section: TwinSection| {
+        let mut document = serde_json::from_str(&twin.sections[section as usize].json).unwrap_or_default();
+        if let (TwinSection::Reported, Json::Object(members), Some(model)) = (section, &mut document, &twin.model) {
+            members.insert(MODEL.to_owned(), model.as_str().into());
+        }
+        Some(document)
+    };
+    let device = DeviceEvalData {
+        cache_key: EvalCacheKey::default(),
+        view,
+        model: None,
+        documents: TwinSection::ALL.map(document),
+        applicable: Vec::new(),
+        groups: Vec::new(),
+    };
+    let device = device.with_applicable_rules(rules);
+    let all = rules.all.iter().zip(&device.groups).zip(&device.applicable);
+    all.filter(|(_, is_applicable)| **is_applicable)
+        .filter_map(|((rule, group), _)| Some(super::group_id(&rule.name, group.as_deref()?)))
+        .collect()
 }
 
 /// An event that rules evaluate: telemetry, or a twin, session or message change.

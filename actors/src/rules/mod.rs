@@ -32,7 +32,7 @@ mod verdict;
 pub use action::{NotificationAction, NotificationTarget, RuleAction};
 pub use alarm::{Alarm, AlarmChanged, AlarmHistoryEntry, AlarmState, AlarmTransition, Severity};
 pub use backtest::{Backtest, BacktestAlarm, GroupBacktest};
-pub use context::RuleEvalCache;
+pub use context::{groups_of, RuleEvalCache};
 pub use deferred::release_deferred;
 pub use definition::{Rule, RuleTrigger};
 pub use detector::{AnomalyDetector, DetectorInput, DetectorKind, DetectorSettings, RuleDetectors};

@@ -3,12 +3,14 @@
 use serde_json::{Map, Value as Json};
 
 use super::context::EvalContext;
+use super::definition::RuleWindow;
 use super::{Alarm, GroupVerdict, Rule};
-use crate::expr::Expr;
+use crate::expr::{Expr, COMPONENT};
 use crate::time::Timestamp;
 
 /// Maximum size of the values reported with an alarm, in bytes.
 const VALUES_BYTES_MAX: usize = 1024;
+const COMPONENT_BYTES_MAX: usize = 256;
 
 /// The result of evaluating a rule.
 #[derive(Clone, Debug, Default)]
@@ -84,6 +86,7 @@ impl From<&GroupVerdict> for RuleVerdict {
 
 pub fn values(rule: &Rule, context: &EvalContext<'_>) -> String {
     let mut reported = Map::new();
+    reported.extend(unnamed_component(rule, context).map(|name| (COMPONENT.to_owned(), name.into())));
     for (name, part) in &rule.reported_values {
         let value = part.value(context).map(|value| value.to_json()).unwrap_or_default();
         let value: Json = serde_json::from_str(&value).unwrap_or_default();
@@ -93,4 +96,17 @@ pub fn values(rule: &Rule, context: &EvalContext<'_>) -> String {
         }
     }
     Json::Object(reported).to_string()
+}
+
+/// The component that sent the evaluated reading, if the rule's paths do not name it. A window combines all components.
+fn unnamed_component(rule: &Rule, context: &EvalContext<'_>) -> Option<String> {
+    let input = context.input.filter(|_| rule.window == RuleWindow::None)?;
+    let value = input.value(&[COMPONENT.to_owned()]);
+    let component = value.text().filter(|name| name.len() <= COMPONENT_BYTES_MAX)?;
+    let is_named = |steps: &Vec<String>| match &steps[..] {
+        [full] => !component.ends_with(char::is_alphanumeric) && full.starts_with(component),
+        [first, ..] => first == component,
+        [] => true,
+    };
+    (!component.is_empty() && !rule.field_paths.iter().all(is_named)).then(|| component.to_owned())
 }

@@ -66,3 +66,26 @@ fn a_window_counts_each_value_once() {
         assert_eq!(fixture.changes(), ["raised"], "{raise}");
     }
 }
+
+#[test]
+fn an_alarm_names_the_component_unless_its_rule_does() {
+    for (raise, component, expected) in [
+        ("body.t > 80", "motor", json!({ "body.t": 95, "component": "motor" })),
+        ("body.t > 80", "", json!({ "body.t": 95 })),
+        ("body.motor.t > 80", "motor", json!({ "body.motor.t": 95 })),
+    ] {
+        let mut fixture = RuleFixture::with_rule("hot", json!({ "raise": raise }));
+        fixture.execute(Command::RecordTelemetry {
+            origin: WriteOrigin::Operator,
+            telemetry: TelemetryMessage {
+                body: br#"{"t": 95}"#.to_vec(),
+                properties: vec![("$.sub".into(), component.into())],
+                ..TelemetryMessage::default()
+            },
+        });
+        assert_eq!(fixture.values(), expected);
+    }
+    let mut fixture = RuleFixture::with_rule("hot", json!({ "raise": "body.t > 80" }));
+    send_pack(&mut fixture, temperatures(20, 95));
+    assert_eq!(fixture.values(), json!({ "body.t": 95, "component": "b:" }));
+}

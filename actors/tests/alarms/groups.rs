@@ -1,7 +1,9 @@
 //! Tests of group rules, which evaluate many devices together.
 
-use actors::device::Refusal;
-use actors::rules::{group_filter, group_id, is_group, merged, Backtest, GroupBacktest, GroupVerdict, GroupWindow};
+use actors::device::{answer, device_view, CommandResponse, Refusal};
+use actors::rules::{
+    group_filter, group_id, groups_of, is_group, merged, Backtest, GroupBacktest, GroupVerdict, GroupWindow,
+};
 use actors::sums::RunningStats;
 
 use super::*;
@@ -372,5 +374,25 @@ fn invalid_group_rules_are_rejected() {
     ] {
         let reason = Rule::compile("x", 1, &rule.to_string()).unwrap_err();
         assert!(reason.contains(expected), "{rule}: {reason}");
+    }
+}
+
+#[test]
+fn a_device_is_a_member_of_the_groups_whose_rules_select_it() {
+    let rule =
+        json!({ "per": "tags.line", "where": "tags.kind = 'pump'", "silent": "10m", "raise": "sum(silent) > 0" });
+    for (tags, group) in [
+        (json!({ "line": 7, "kind": "pump" }), Some("7")),
+        (json!({ "line": 7, "kind": "fan" }), None),
+        (json!({ "kind": "pump" }), None),
+    ] {
+        let mut fixture = RuleFixture::with_rule("r", rule.clone());
+        fixture.write(TwinSection::Tags, tags);
+        let (id, state) = (&fixture.key.device, &fixture.state);
+        let CommandResponse::Twin(twin) = answer(id, state, state, &Command::ReadTwin, &[]) else {
+            panic!("expected a twin");
+        };
+        let groups = groups_of(&fixture.rules, device_view(id, state).unwrap(), &twin);
+        assert_eq!(groups, Vec::from_iter(group.map(|group| group_id("r", group))));
     }
 }

@@ -27,7 +27,7 @@ pub struct AlarmItem {
     pub acknowledged_at: Option<String>,
     pub acknowledged_by: Option<String>,
     pub snoozed_until: Option<String>,
-    /// The values that the rule evaluated.
+    /// The values that the rule evaluated. `component` names the component or SenML sensor that sent them.
     #[serde(deserialize_with = "buffered_raw_value")]
     #[schema(value_type = Object)]
     pub values: Box<RawValue>,
@@ -86,6 +86,9 @@ pub struct AlarmParams {
     /// Only alarms of this device, all on one page.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub device: Option<String>,
+    /// With `device`: `true` adds the alarms of the groups of which it is a member now.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub groups: Option<bool>,
     /// Only alarms of devices that match this condition.
     #[serde(rename = "where")]
     #[serde(skip_serializing_if = "Option::is_none")]

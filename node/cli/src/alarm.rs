@@ -107,6 +107,7 @@ async fn list(args: AlarmListArgs, output: OutputMode, with_steps: bool) -> Resu
         severity: args.severity,
         rule: args.rule,
         device: None,
+        groups: None,
         condition: args.condition,
         from: args.from,
         limit: Some(args.limit.to_string()),

@@ -1,13 +1,16 @@
 //! Alarm endpoints: list, get, acknowledge, snooze and clear.
 
 use actix_web::{web, HttpResponse};
-use actors::device::Command;
+use actors::device::{Command, CommandResponse, DeviceView, Refusal};
 use actors::expr::{Expr, ExprDialect};
 use actors::id::{DeviceId, DeviceKey};
 use actors::level::Level;
-use actors::rules::{AlarmHistoryEntry, AlarmState, RuleRequest, Severity};
+use actors::ports::CallError;
+use actors::rules::{groups_of, AlarmHistoryEntry, AlarmState, RuleRequest, Severity};
 use cluster::api::{AlarmEntry, AlarmQuery};
+use futures::{StreamExt as _, TryStreamExt as _};
 use node_api::alarms::{AcknowledgeBody, AlarmList, AlarmParams, AlarmStep, AlarmView, SnoozeBody};
+use node_backend::TenantCallError;
 use node_base::clock::now;
 use node_base::rfc3339;
 use node_jobs::amounts;
@@ -21,6 +24,7 @@ use super::respond::{bad_param, limit};
 use super::time_range::parse_time;
 
 const LIMIT_DEFAULT: u32 = 100;
+const CONCURRENT_GROUP_READS: usize = 8;
 /// Maximum snooze duration.
 const SNOOZE_MS_MAX: u64 = 30 * 86_400_000;
 
@@ -87,6 +91,11 @@ pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProbl
     super::devices::check_level(&context, condition.as_ref().map(Expr::level))?;
     let from = params.from.as_deref().map(|text| parse_time("from", text, now()));
     let device = params.device.as_deref().map(|id| context.device(id)).transpose()?;
+    let groups = match (&device, params.groups) {
+        (Some(device), Some(true)) => member_groups(&context, device).await?,
+        (None, Some(true)) => return Err(bad_param("groups", "true", "false, unless device is set")),
+        _ => Vec::new(),
+    };
     let query = AlarmQuery {
         tenant: context.tenant,
         device: device.map(|key| key.device),
@@ -100,16 +109,38 @@ pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProbl
         filter: condition.map(|condition| condition.to_string()).unwrap_or_default(),
     };
     context.reserve_page().await?;
-    let page = context.app.backend.alarms(query, context.remaining());
-    let page = context.finish(page, AccessKind::Read).await?;
-    let items = page
-        .devices
-        .iter()
+    let read = |query| context.finish(context.app.backend.alarms(query, context.remaining()), AccessKind::Read);
+    let page = read(query.clone()).await?;
+    let of_group = |id| AlarmQuery {
+        device: Some(id),
+        ..query.clone()
+    };
+    let group_pages = futures::stream::iter(groups).map(of_group).map(read);
+    let group_pages: Vec<_> = group_pages.buffered(CONCURRENT_GROUP_READS).try_collect().await?;
+    let items = std::iter::once(&page)
+        .chain(&group_pages)
+        .flat_map(|page| &page.devices)
         .flat_map(|of| of.alarms.iter().map(|entry| alarm_view(&of.device, entry)));
     Ok(HttpResponse::Ok().json(AlarmList {
         items: items.collect(),
         next: page.next.map(|id| id.to_string()),
     }))
+}
+
+/// The ids under which the groups of a device have their alarms.
+async fn member_groups(context: &HttpRequestContext, device: &DeviceKey) -> Result<Vec<DeviceId>, HttpProblem> {
+    let (client, all) = (context.client(), context.app.backend.rules());
+    let rules = all.for_tenant(context.tenant);
+    let Some(rules) = rules.filter(|rules| rules.all.iter().any(|rule| rule.per.is_some())) else {
+        return Ok(Vec::new());
+    };
+    let view = match client.call(device, Command::ReadDevice).await.map(|reply| reply.answer) {
+        Ok(CommandResponse::Device(view)) => DeviceView::clone(&view),
+        Ok(other) => return Err(TenantCallError::UnexpectedReply(other.into()).into()),
+        Err(CallError::Refused(Refusal::NotRegistered)) => return Ok(Vec::new()),
+        Err(error) => return Err(TenantCallError::Read(error).into()),
+    };
+    Ok(groups_of(rules, view, &client.twin(device).await?))
 }
 
 /// Splits an alarm id into its rule and device.
