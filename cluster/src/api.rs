@@ -69,7 +69,9 @@ pub use search::{
     GROUP_BY_MAX, LABEL_BYTES_MAX,
 };
 pub use sorting::{DeviceOrder, FirstDevices, SortQuery, SortedPage, WireSortQuery};
-pub use usage::{DeviceUsageRow, PeriodUsage, UsageCounts, UsageEvent, UsageReport, USAGE_RETENTION_MS};
+pub use usage::{
+    DeviceUsageRow, FailoverUsage, PeriodUsage, UsageCounts, UsageEvent, UsageRecovery, UsageReport, USAGE_RETENTION_MS,
+};
 
 /// Receives downlinks for the connections on this node. Called from any thread; must not block.
 pub trait DownlinkSink: Send + Sync + 'static {

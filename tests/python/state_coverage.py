@@ -61,6 +61,7 @@ CLAIMS = {
 # The kinds that an idle tenant cannot read, by reason.
 NO_PUBLIC_VIEW = {
     "indexes and counters": ["DueIndex", "VersionFloors", "ManifestChange", "DefinitionsHead", "JobsHead"],
+    "an earlier day, or an id that is registered again": ["UsageMidnight", "DeletedActivity"],
     "open connections": ["GatewayIndex", "GroupSession"],
     "work in progress": [
         *("JobDeviceList", "GroupWindows", "UnfinishedErasure", "Renumbering"),

@@ -189,8 +189,6 @@ def failback(fixture: Fixture, home: Cluster, standby: Cluster) -> None:
     standby.write_twin("shared", {"after": 1})
     expected["usage"][0]["twin_updates"] += 2
     expected["usage"][0]["connects"] += 1
-    # Sessions are not reapplied, so a device that stored no message within the lag does not become active.
-    expected["usage"][0]["active_devices"] -= 1
     standby.recover(home)
     standby.switch_over(home)
     compare("failback", fixture, home, expected)

@@ -95,6 +95,24 @@ pub enum UsageEvent {
     },
 }
 
+/// What became of the usage that the other stamp had not replicated before a forced failover, from best to worst.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum FailoverUsage {
+    /// It was counted at the time of the recovery, except connected time.
+    Recovered,
+    Pending,
+    Lost,
+}
+
+/// A step of a recovery that changes only the rows of [`actors::level::Level::DEVICE_COUNTS`]. It can be repeated.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum UsageRecovery {
+    /// These devices were active on the other stamp.
+    Active(Vec<DeviceId>),
+    /// Only the first outcome of a failover counts.
+    End(FailoverUsage),
+}
+
 /// The usage and the devices of one period (`docs/adr/0152`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeriodUsage {
@@ -109,6 +127,8 @@ pub struct PeriodUsage {
     pub is_rounded: bool,
     /// Not zero in the sum of all shards if resharding had copied only some of them at the end of the period.
     pub split_balance: i64,
+    /// Set if the period overlaps the replication lag of a forced failover.
+    pub failover: Option<FailoverUsage>,
 }
 
 impl PeriodUsage {
@@ -121,6 +141,12 @@ impl PeriodUsage {
         self.lacks_registered_devices |= other.lacks_registered_devices;
         self.is_rounded |= other.is_rounded;
         self.split_balance = self.split_balance.wrapping_add(other.split_balance);
+        self.failover = self.failover.max(other.failover);
+    }
+
+    /// Whether a failover may have left usage on the other stamp.
+    pub fn lacks_unreplicated(&self) -> bool {
+        self.failover > Some(FailoverUsage::Recovered)
     }
 
     /// `None` if the exact number is unknown, as for [`Self::registered`].

@@ -78,6 +78,8 @@ pub enum ShardCommand {
     },
     /// Includes `EnableMetering`. Requires [`actors::level::Level::DEVICE_COUNTS`].
     EnableDeviceCounts(Timestamp),
+    /// Requires [`actors::level::Level::DEVICE_COUNTS`]. The other stamp copies the result after the recovery.
+    RecoverUsage(TenantId, crate::api::UsageRecovery),
 }
 
 impl ShardCommand {
@@ -103,6 +105,7 @@ impl ShardCommand {
             Self::EnableFeeds
             | Self::EnableMetering(_)
             | Self::EnableDeviceCounts(_)
+            | Self::RecoverUsage(..)
             | Self::ExpireSessions { .. }
             | Self::Archive(_)
             | Self::Outbox(_) => None,

@@ -9,6 +9,7 @@ pub use shard::LocalShard;
 pub use crate::catalog::stamp_changes::FailoverBaseline;
 pub use crate::feed::ShardCommand;
 pub use crate::shard::batch::{items as batch_items, ShardBatchItem};
+pub use crate::shard::metering::{billed_device, is_activity};
 pub use crate::shard::outbox::{OutboxReader, OutboxRow};
 pub use crate::shard::replication::lineage::{LogLineage, UnreplicatedRange};
 pub use crate::shard::replication::resync::{

@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use super::{BlockPage, Differences, LogLineage, OutboxReader, ReplicationCommand, ShardSplit, TenantSnapshot};
 use crate::api::{
     ConflictChanges, ConflictQuery, ConflictRows, ConflictTotals, OutboxChange, OutboxHeads, ReplicationPage,
-    TenantShard, UsageEvent,
+    TenantShard, UsageEvent, UsageRecovery,
 };
 use crate::feed::ShardCommand;
 use crate::handle::Cluster;
@@ -196,6 +196,14 @@ impl LocalShard<'_> {
             read(&SloHistory { view: &*view, space })
         })
         .await
+    }
+
+    /// Proposes nothing before the shards count devices.
+    pub async fn recover_usage(&self, tenant: TenantId, step: UsageRecovery) -> Result<bool, CallError> {
+        if self.cluster.level() < actors::level::Level::DEVICE_COUNTS {
+            return Ok(true);
+        }
+        self.change(ShardCommand::RecoverUsage(tenant, step)).await
     }
 
     pub async fn update_slos(&self, tenant: TenantId, updates: Vec<(String, SloUpdate)>) -> Result<bool, CallError> {

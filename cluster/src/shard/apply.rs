@@ -42,6 +42,7 @@ mod replication;
 mod resync;
 mod salvage;
 mod tables;
+mod usage;
 
 use tables::ShardTables;
 
@@ -139,7 +140,7 @@ impl ShardApply {
         let mut ledger = is_metered
             .then(|| metering.ledger((item.key.tenant, &*census), store, space))
             .transpose()?;
-        let mut active_module_of = None;
+        let mut active = None;
         let outcome = cache.with(
             &item.key,
             || rows::load_with_usage(store, space, &item.key),
@@ -157,12 +158,9 @@ impl ShardApply {
                 if let Some(ledger) = ledger.as_deref_mut().filter(|_| outcome == ItemOutcome::Applied) {
                     metering::count(item, (telemetry, &cached.state), &mut cached.usage, ledger, rows);
                     ledger.set_registered(census.of(item.key.tenant));
-                    if metering::is_activity(item) && cached.state.registration.is_some() {
-                        if item.key.device.is_device() {
-                            ledger.count_active(&mut cached.usage);
-                        } else {
-                            active_module_of = item.key.parent();
-                        }
+                    let is_active = metering::is_activity(item) && cached.state.registration.is_some();
+                    if is_active && ledger.lacks_activity_of(&cached.usage) {
+                        active = metering::billed_device(&item.key);
                     }
                 }
                 if let Some(floor) = purged.filter(|_| outcome == ItemOutcome::Applied) {
@@ -178,17 +176,8 @@ impl ShardApply {
                 (outcome, outcome != ItemOutcome::Mismatch)
             },
         )?;
-        if let Some((device, ledger)) = active_module_of.zip(ledger) {
-            cache.with(
-                &device,
-                || rows::load_with_usage(store, space, &device),
-                |cached| {
-                    (
-                        (),
-                        cached.state.registration.is_some() && ledger.count_active(&mut cached.usage),
-                    )
-                },
-            )?;
+        if let Some(device) = active {
+            self.count_active(&device, rows)?;
         }
 
         if outcome == ItemOutcome::Applied && item.events.iter().any(|event| matches!(event, Event::DeviceDeleted)) {
@@ -246,10 +235,11 @@ impl ShardApply {
                 true
             }
             ShardCommand::Usage { tenant, at, event } => {
-                self.tables
-                    .metering
-                    .ledger((tenant, &self.tables.census), &*self.store, rows.space)?
-                    .record(at, event, rows);
+                self.ledger(tenant, rows)?.record(at, event, rows);
+                true
+            }
+            ShardCommand::RecoverUsage(tenant, step) => {
+                self.recover_usage(tenant, step, rows)?;
                 true
             }
             ShardCommand::Slo { tenant, updates } => {

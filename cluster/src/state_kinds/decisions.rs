@@ -83,6 +83,8 @@ pub enum InFailback {
 pub enum InReshard {
     /// The shard of the device in the key.
     ByDevice,
+    /// The shard of the device whose hash ends the key.
+    ByDeviceHash,
     /// The shard of the device in the dead letter.
     ByDeadLetter,
     /// The shard of the consumer group.

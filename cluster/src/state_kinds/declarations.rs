@@ -172,19 +172,26 @@ declare! {
             [Compared, Restored, PerStamp, Local, ManifestShard, NoDeviceData, NotExported, NoKeys];
         MeteringEnabled: Shard, b"xmetering", Single =>
             [Compared, Restored, Local, Local, EveryShard, NoDeviceData, NotExported, NoKeys];
+        /// From level 3 on, resharding divides its connections and stored bytes.
         UsageHead: Shard, b"xusage-head/", Tenant =>
             [Compared, Restored, Copied, Derived, SameShard, NoDeviceData, NotExported, NoKeys,
              gap failback: "connection time is not recovered"];
         /// `resolution_hours u8 | time_ms u64`
         UsageReading: Shard, b"xusage/", Tenant =>
             [Compared, Restored, Copied, Derived, SameShard, NoDeviceData, NotExported, NoKeys];
-        /// The current quarter-hour. Resharding divides its devices. This kind and the next are not in the digest that
-        /// stamps compare, and are not copied to a stamp below level 3.
+        /// The current quarter-hour. Resharding divides its devices. This kind and the next three are not in the digest
+        /// that stamps compare, and are not copied to a stamp below level 3.
         UsageQuarter: Shard, b"xusage-quarter/", Tenant =>
             [Compared, Restored, Copied, Derived, EveryShard, NoDeviceData, NotExported, NoKeys];
         /// `day u32`
         UsageDay: Shard, b"xusage-day/", Tenant =>
             [Compared, Restored, Copied, Derived, SameShard, NoDeviceData, NotExported, NoKeys];
+        /// `block u32 | quarter u8 | day u32`
+        UsageMidnight: Shard, b"xusage-midnight/", Tenant =>
+            [Compared, Restored, Copied, Derived, SameShard, NoDeviceData, NotExported, NoKeys];
+        /// `block u32 | hash u64`: the quarter-hour in which a deleted device was last active.
+        DeletedActivity: Shard, b"xusage-deleted/", Tenant =>
+            [Compared, Restored, Copied, Derived, ByDeviceHash, Retained, NotExported, NoKeys];
         /// `name`
         SloHead: Shard, b"xslo-head/", Tenant =>
             [Compared, Restored, Copied, Dropped, SameShard, NoDeviceData, NotExported, NoKeys];

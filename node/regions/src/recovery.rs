@@ -26,10 +26,15 @@ use actors::ports::CallError;
 use actors::rules::{Alarm, AlarmTransition};
 use actors::time::Timestamp;
 use actors::wire::codec;
-use cluster::api::{ConflictChanges, ConflictKey, ErasureRecord, ReplicationPage, UsageCounts, UsageEvent};
+use cluster::api::{
+    ConflictChanges, ConflictKey, ErasureRecord, FailoverUsage, ReplicationPage, UsageCounts, UsageEvent, UsageRecovery,
+};
 use cluster::audit::{AuditEvent, AuditRecordKind};
 use cluster::catalog::stamps::ReplicationPhase;
-use cluster::replica::{batch_items, LocalShard, ReplicationCommand, ReplicationRecord, ShardBatchItem, ShardCommand};
+use cluster::replica::{
+    batch_items, billed_device, is_activity, LocalShard, ReplicationCommand, ReplicationRecord, ShardBatchItem,
+    ShardCommand,
+};
 use cluster::ErasureMatcher;
 
 use crate::protocol::FinalState;
@@ -41,6 +46,8 @@ const RECOVERED_PROPERTY: &str = "hf-recovered";
 /// The start of the batch key under which a page's telemetry is stored.
 const RECOVERED_KEY: &str = "recovered/";
 const DEVICE_DEADLINE: Duration = Duration::from_secs(10);
+/// In one log entry.
+const ACTIVE_DEVICES_MAX: usize = 1000;
 const CHANGED_ON_BOTH: &str = "it was also changed after the failover";
 
 /// What one page contains for one device.
@@ -267,6 +274,7 @@ struct PageContents {
     audit: Vec<AuditEvent>,
     /// What the other stamp has counted, except telemetry, which is counted when it is stored again.
     usage: UsageCounts,
+    active: BTreeSet<DeviceId>,
     /// The conflicts that the other stamp had listed in its own failback, or `None` for those that were resolved there.
     conflicts: BTreeMap<ConflictKey, Option<String>>,
     /// The term and index of the last record.
@@ -278,6 +286,9 @@ impl PageContents {
         // What the other stamp has recovered stems from this one.
         if item.events.iter().any(is_recovered_batch) {
             return;
+        }
+        if is_activity(&item) {
+            self.active.extend(billed_device(&item.key).map(|key| key.device));
         }
         let key = item.key;
         let at = item.at;
@@ -388,12 +399,15 @@ impl StampService {
         )?;
         let level = self.cluster.level();
         let advance = |to, through| replica.replicate(tenant, ReplicationCommand::Recovered { from, to, through });
+        let end_usage = |outcome| replica.recover_usage(tenant, UsageRecovery::End(outcome));
         let Some(page) = page else {
             if source.count() > self.cluster.shard_count() {
                 let reason = "the other stamp has more shards, so only a part of its writes was recovered";
                 let loss = Conflict::new(None, &format!("shard {shard}"), reason, None);
                 self.add_conflicts((tenant, state.epoch), vec![loss], None).await?;
+                end_usage(FailoverUsage::Lost).await?;
             }
+            end_usage(FailoverUsage::Recovered).await?;
             advance(None, (0, 0)).await?;
             return Ok(false);
         };
@@ -401,6 +415,7 @@ impl StampService {
             mut devices,
             audit,
             mut usage,
+            active,
             conflicts: listed,
             through,
         } = self.read_page(replica, tenant, &page, pending)?;
@@ -450,6 +465,7 @@ impl StampService {
                 page.start.offset - expected
             );
             found.push(Conflict::new(None, &format!("shard {shard}"), &reason, None));
+            end_usage(FailoverUsage::Lost).await?;
         }
         let rows = Some(replica).filter(|_| level.min(peer_level) >= Level::CONFLICT_ROWS);
         let resolved = listed.iter().filter(|(_, text)| text.is_none());
@@ -462,10 +478,16 @@ impl StampService {
         if !audit.is_empty() {
             self.cluster.write_audit_notes(audit, DEVICE_DEADLINE).await?;
         }
-        if usage != UsageCounts::default() && level >= Level::TWIN_FORKS {
+        // This also moves the tenant's ledger to the current time, at which the devices then count.
+        if (usage != UsageCounts::default() || !active.is_empty()) && level >= Level::TWIN_FORKS {
             let id = xxhash_rust::xxh3::xxh3_64(batch_key.as_bytes());
             replica
                 .record_usage(tenant, self.now(), UsageEvent::Recovered { id, counts: usage })
+                .await?;
+        }
+        for devices in Vec::from_iter(active).chunks(ACTIVE_DEVICES_MAX) {
+            replica
+                .recover_usage(tenant, UsageRecovery::Active(devices.to_vec()))
                 .await?;
         }
         let is_accepted = advance(Some(page.end()), through).await?;

@@ -56,7 +56,9 @@ pub(crate) async fn rows(
         row.push(RecordValue::Double(it.connected_minutes()));
         row.extend([it.stored_bytes, it.archive_bytes].map(RecordValue::Integer));
         row.extend([period.active(), period.registered()].map(|it| it.map_or(RecordValue::Null, RecordValue::Integer)));
-        row.push(RecordValue::Boolean(start >= complete_from && !period.is_rounded));
+        row.push(RecordValue::Boolean(
+            start >= complete_from && !period.is_rounded && !period.lacks_unreplicated(),
+        ));
         row
     });
     Ok(rows.collect())

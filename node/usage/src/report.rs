@@ -5,7 +5,7 @@ use std::time::Duration;
 use actors::id::TenantId;
 use actors::time::Timestamp;
 use actors::usage::HOUR_MS;
-use cluster::api::{PeriodUsage, UsageReport, USAGE_RETENTION_MS};
+use cluster::api::{FailoverUsage, PeriodUsage, UsageReport, USAGE_RETENTION_MS};
 use cluster::catalog::TenantRecord;
 use cluster::Cluster;
 use node_api::usage::{UsageParams, UsageRow, UsageView};
@@ -70,6 +70,25 @@ impl UsageQuery {
         let (mut problems, mut warnings) = (self.problems(report), Vec::new());
         if items.iter().any(|it| it.active_devices.is_none()) {
             warnings.push(NO_DEVICE_COUNT.to_owned());
+        }
+        for tenant in &self.tenants {
+            let periods = report.periods.range((tenant.id, 0)..=(tenant.id, u32::MAX));
+            let name = &tenant.name;
+            match periods.filter_map(|(_, period)| period.failover).max() {
+                None => {}
+                Some(FailoverUsage::Recovered) => warnings.push(format!(
+                    "tenant {name} failed over in this time; its usage within the replication lag counts at the time \
+                     of the recovery, without connected minutes"
+                )),
+                Some(FailoverUsage::Pending) => problems.push(format!(
+                    "tenant {name} failed over in this time; its usage and active devices within the replication lag \
+                     are missing unless the other stamp returns"
+                )),
+                Some(FailoverUsage::Lost) => problems.push(format!(
+                    "tenant {name} failed over in this time; some of its usage and active devices within the \
+                     replication lag were not recovered"
+                )),
+            }
         }
         let stamps = cluster.tenants().borrow().stamps().clone();
         let since_end = self.now.0.saturating_sub(self.boundaries[self.boundaries.len() - 1].0);

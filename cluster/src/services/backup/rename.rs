@@ -151,9 +151,9 @@ fn new_value(kind: RowKind, (key, value): (&[u8], &[u8]), rename: &DefaultRename
         | ExecutionCounts | DueIndex | GatewayIndex | AuditRecord | AuditHead | FeedHead | FeedRecords
         | FeedSummary | FeedsEnabled | FirstFeedOffset | GroupOffsets | GroupSession | DeadLetterRecord
         | ManifestHead | ManifestRecord | ManifestChange | MeteringEnabled | UsageReading | UsageQuarter | UsageDay
-        | SloHead | SloInterval | OutboxRecords | OutboxHeads | ReplicationState | EnrollmentGroup
-        | DefinitionsHead | JobsHead | Job | JobDeviceList | Configuration | CatalogAuditRecord | CatalogAuditHead
-        | RootKey | FeatureLevel => Ok(None),
+        | UsageMidnight | DeletedActivity | SloHead | SloInterval | OutboxRecords | OutboxHeads | ReplicationState
+        | EnrollmentGroup | DefinitionsHead | JobsHead | Job | JobDeviceList | Configuration | CatalogAuditRecord
+        | CatalogAuditHead | RootKey | FeatureLevel => Ok(None),
     }
 }
 

@@ -72,10 +72,12 @@ impl ShardApply {
         let is_standby = state.role == ShardRole::Standby;
         match command {
             ReplicationCommand::SetRole(change) => {
-                return Ok(self.set_role(at, (tenant, &state), (change, None), rows));
+                let is_accepted = self.set_role(at, (tenant, &state), (change, None), rows);
+                return self.note_failover(tenant, &state, rows).map(|()| is_accepted);
             }
             ReplicationCommand::TakeOver(change, time) => {
-                return Ok(self.set_role(at, (tenant, &state), (change, Some(time)), rows));
+                let is_accepted = self.set_role(at, (tenant, &state), (change, Some(time)), rows);
+                return self.note_failover(tenant, &state, rows).map(|()| is_accepted);
             }
             ReplicationCommand::Trim(before) if state.role.has_log() && before.timeline == state.end.timeline => {
                 self.tables.logs.update(tenant).trim(tenant, before.offset, rows);
@@ -309,23 +311,21 @@ impl ShardApply {
                         return Ok(false);
                     }
                     time = time.max(item.at);
+                    let keeps_history = split.is_none_or(ShardSplit::has_audit_chain);
                     if split.is_some_and(|split| !split.has_device(&item.key)) {
-                        // The source writes no heartbeat while any of its devices is active.
-                        self.tables
-                            .metering
-                            .ledger((tenant, &self.tables.census), &*self.store, rows.space)?
-                            .record(item.at, crate::api::UsageEvent::Heartbeat, rows);
+                        self.move_traffic(item, keeps_history.into(), rows)?;
                         item.events
                             .iter()
                             .for_each(|event| self.tables.feeds.append_placeholder(tenant, item.at, event));
                     } else {
                         match self.apply_to_device((at, position), item, rows)? {
-                            ItemOutcome::Applied => {}
+                            ItemOutcome::Applied if keeps_history => {}
+                            ItemOutcome::Applied => self.move_traffic(item, -1, rows)?,
                             ItemOutcome::Quarantined => continue,
                             ItemOutcome::Mismatch => return Ok(false),
                         }
                     }
-                    if split.is_none_or(ShardSplit::has_audit_chain) {
+                    if keeps_history {
                         self.audit(item, rows)?;
                     }
                 }

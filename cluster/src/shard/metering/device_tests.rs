@@ -9,16 +9,18 @@ use actors::wire::codec;
 use proptest::prelude::*;
 
 use super::*;
-use crate::api::PeriodUsage;
+use crate::api::{FailoverUsage, PeriodUsage, ReplicationPage, ShardRole, UsageRecovery};
 use crate::payload::PAYLOAD_FEED;
-use crate::raft::machine::{hash_rows, GroupMachine};
+use crate::raft::machine::{hash_rows, GroupMachine, RaftPosition};
 use crate::shard::apply::ShardApply;
 use crate::shard::packs::visit_canonical_rows;
 use crate::shard::replication::rows::digest;
 use crate::shard::replication::split::ShardSplit;
+use crate::shard::replication::split_copy::count_device;
+use crate::shard::replication::{ReplicationCommand, ReplicationRecord, RoleChange};
 use crate::storage::{StateBatch, StateOp};
 use crate::testing::applied::{commit, entry, replica, AppliedReplica};
-use crate::testing::fleet::{device, payload, TestFleet};
+use crate::testing::fleet::{device, payload, telemetry, TestFleet};
 
 const TENANT: TenantId = TenantId::DEFAULT;
 const START: u64 = 20_000 * DAY_MS;
@@ -62,6 +64,29 @@ impl Shard {
         }
     }
 
+    /// Also purges the tombstone.
+    fn delete(&mut self, quarter: u64, name: &str) {
+        self.change(quarter, &device(name), &delete());
+        self.change(quarter, &device(name), &Command::PurgeTombstone);
+        self.fleet.states.remove(&device(name));
+    }
+
+    fn set_role(&mut self, revision: u64, role: ShardRole, failed_over_at: Option<Timestamp>) {
+        let change = RoleChange {
+            revision,
+            epoch: revision,
+            role,
+            timeline: revision,
+            failed_over_at,
+            terms: Vec::new(),
+        };
+        self.commit(&ReplicationCommand::SetRole(change).encode(TENANT));
+    }
+
+    fn recover(&mut self, step: UsageRecovery) {
+        self.commit(&entry(PAYLOAD_FEED, &ShardCommand::RecoverUsage(TENANT, step)));
+    }
+
     fn usage(&self, quarters: &[u64]) -> Vec<PeriodUsage> {
         let digests = self.replicas.each_ref().map(|(shared, _)| {
             let (space, view) = shared.pinned().unwrap();
@@ -90,6 +115,14 @@ impl Shard {
         view.scan(&all.from, &all.to, &mut copy).unwrap();
         let mut replicas = [replica(), replica()];
         for replica in &mut replicas {
+            let mut census = TenantDeviceCounts::default();
+            rows.iter()
+                .for_each(|(key, value)| count_device(TENANT, key, value, &mut census));
+            let counts = RowWriter::collect(space, |rows| {
+                census.drain(rows);
+                Ok(())
+            });
+            replica.0.write(counts.unwrap()).unwrap();
             let ops = rows.iter().cloned().map(|(key, value)| StateOp::Put { key, value });
             replica.0.write(StateBatch { ops: ops.collect() }).unwrap();
             restart(replica);
@@ -130,16 +163,13 @@ proptest! {
         boundaries in prop::collection::btree_set(prop_oneof![0..200u64, 0..4000u64, (0..40u64).prop_map(|it| it * DAY)], 2..30),
     ) {
         let mut shard = Shard::new(ShardCommand::EnableDeviceCounts);
-        let (mut now, mut lives, mut sent, mut registered) = (0, [0; 6], Vec::new(), vec![(0, 0)]);
+        let (mut now, mut sent, mut registered) = (0, Vec::new(), vec![(0, 0)]);
         for (wait, number, action) in steps {
             now += wait;
-            let name = format!("d{number}-{}", lives[number]);
+            let name = format!("d{number}");
             match action {
-                0 if shard.fleet.states.contains_key(&device(&name)) => {
-                    shard.change(now, &device(&name), &delete());
-                    lives[number] += 1;
-                }
-                0 | 1 => shard.change(now, &device(&name), &Command::register()),
+                0 | 1 => shard.delete(now, &name),
+                2 => shard.change(now, &device(&name), &Command::register()),
                 _ => {
                     shard.send(now, &name);
                     sent.push((now, name));
@@ -159,13 +189,37 @@ proptest! {
 }
 
 #[test]
-fn a_device_that_is_registered_again_is_a_new_one() {
+fn an_id_that_is_registered_again_counts_once() {
     let mut shard = Shard::new(ShardCommand::EnableDeviceCounts);
-    shard.send(0, "a");
-    shard.change(0, &device("a"), &delete());
-    shard.change(0, &device("a"), &Command::register());
-    shard.send(0, "a");
-    assert_eq!(shard.active(&[0, 1]), [Some(2)]);
+    for quarter in [0, 0, 5, 300 * DAY] {
+        shard.send(quarter, "a");
+        shard.delete(quarter, "a");
+    }
+    assert_eq!(shard.active(&[0, 1, 5, 6]), [Some(1), Some(0), Some(1)]);
+    assert_eq!(shard.active(&[0, 301 * DAY]), [Some(1)]);
+}
+
+#[test]
+fn a_failover_marks_its_lag_until_the_active_devices_are_recovered() {
+    use FailoverUsage::{Lost, Pending, Recovered};
+    for outcome in [Recovered, Lost] {
+        let mut shard = Shard::new(ShardCommand::EnableDeviceCounts);
+        shard.set_role(1, ShardRole::Source, None);
+        shard.send(2, "sent");
+        shard.change(2, &device("connected"), &Command::register());
+        shard.set_role(2, ShardRole::Fenced, None);
+        shard.set_role(3, ShardRole::Source, Some(time(4)));
+        let marks = |shard: &Shard| Vec::from_iter(shard.usage(&[0, 2, 4, 5, 9]).iter().map(|it| it.failover));
+        assert_eq!(marks(&shard), [None, Some(Pending), Some(Pending), None]);
+        for _ in 0..2 {
+            let devices = ["sent", "connected", "deleted"].map(|name| device(name).device);
+            shard.recover(UsageRecovery::Active(devices.into()));
+        }
+        shard.recover(UsageRecovery::End(outcome));
+        shard.recover(UsageRecovery::End(Recovered));
+        assert_eq!(marks(&shard), [None, Some(outcome), Some(outcome), None]);
+        assert_eq!(shard.active(&[0, 9]), [Some(3)]);
+    }
 }
 
 #[test]
@@ -251,5 +305,51 @@ fn descendants_that_are_copied_at_different_times_add_up() {
             [[0, 1], [0, 3], [0, 4], [1, 4], [0, 2 * DAY], [4, 2 * DAY]].map(active),
             [Some(1), None, Some(4), Some(3), Some(5), Some(3)]
         );
+    }
+}
+
+#[test]
+fn descendants_count_what_happens_between_their_snapshots_once() {
+    for first in [0, 1] {
+        let mut source = Shard::new(ShardCommand::EnableDeviceCounts);
+        source.set_role(1, ShardRole::Source, None);
+        let names = Vec::from_iter((0..12).map(|number| format!("d{number}")));
+        names.iter().for_each(|name| source.send(0, name));
+        let standby = |source: &Shard, target| {
+            let mut shard = source.descendant(target);
+            shard.set_role(2, ShardRole::Standby, None);
+            shard
+        };
+        let mut early = standby(&source, first);
+        source.fleet.now = time(1);
+        for (number, name) in names.iter().enumerate() {
+            let command = if number < 6 {
+                delete()
+            } else {
+                telemetry(vec![0; 1 << number])
+            };
+            let entry = payload(&[source.fleet.decide(&device(name), &command).unwrap()]);
+            source.commit(&entry);
+            let record = ReplicationRecord::Items {
+                at: RaftPosition {
+                    term: 1,
+                    index: 100 + number as u64,
+                },
+                positions: vec![0],
+                items: entry[1..].to_vec(),
+            };
+            let page = ReplicationPage {
+                start: early.replicas[0].0.tenant_shard(TENANT).unwrap().0.end,
+                records: vec![codec::encode(&record).into()],
+            };
+            let split = Some(halves(first));
+            early.commit(&ReplicationCommand::Apply { epoch: 2, page, split }.encode(TENANT));
+        }
+        let late = standby(&source, 1 - first);
+        for period in [[0, 2], [1, 2]] {
+            let mut sum = early.usage(&period)[0];
+            sum.add(&late.usage(&period)[0]);
+            assert_eq!(sum, source.usage(&period)[0], "{first}, {period:?}");
+        }
     }
 }

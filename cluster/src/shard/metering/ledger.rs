@@ -3,19 +3,22 @@
 use std::collections::VecDeque;
 use std::io;
 
-use actors::id::TenantId;
+use actors::id::{DeviceKey, TenantId};
 use actors::time::Timestamp;
-use actors::usage::{DeviceUsage, DAY_MS, HOUR_MS};
+use actors::usage::{quarter_of, DeviceUsage, DAY_MS, HOUR_MS};
 use actors::wire::codec;
 use serde::{Deserialize, Serialize};
 
 use super::day::day_key;
 use super::quarters::QuarterLedger;
-use crate::api::{UsageCounts, UsageEvent, USAGE_RETENTION_MS};
+use super::{count_traffic, deleted, midnights};
+use crate::api::{FailoverUsage, UsageCounts, UsageEvent, USAGE_RETENTION_MS};
 use crate::keys::{KeyRange, KeySpace};
 use crate::raft::machine::RowWriter;
+use crate::shard::batch::ShardBatchItem;
 use crate::shard::rows::{invalid, RowSource};
 use crate::state_kinds::RowKind;
+use crate::storage::StateStore;
 
 /// A shard with connections writes a heartbeat after this time without an event.
 pub(super) const HEARTBEAT_AFTER_MS: u64 = 240_000;
@@ -90,10 +93,59 @@ impl UsageLedger {
         }
     }
 
-    /// Counts a device as active at the time of the last item. Returns whether `device` changed.
-    pub fn count_active(&mut self, device: &mut DeviceUsage) -> bool {
-        let quarters = self.quarters.as_mut().filter(|it| it.quarter != device.active_quarter);
-        quarters.map(|it| it.count_active(&mut device.active_quarter)).is_some()
+    /// Whether [`Self::count_active`] would change `device`.
+    pub fn lacks_activity_of(&self, device: &DeviceUsage) -> bool {
+        self.quarters
+            .as_ref()
+            .is_some_and(|it| it.quarter != device.active_quarter)
+    }
+
+    /// Counts a device as active at the time of the last event. One that is not registered has no usage.
+    pub fn count_active(
+        &mut self,
+        (key, device): (&DeviceKey, Option<&mut DeviceUsage>),
+        store: &dyn StateStore,
+        rows: &mut RowWriter<'_>,
+    ) -> io::Result<()> {
+        let mut last_active = device.as_deref().map_or(0, |it| it.active_quarter);
+        let Some(quarters) = self.quarters.as_mut().filter(|it| it.quarter != last_active) else {
+            return Ok(());
+        };
+        if last_active == 0 {
+            last_active = quarters.deleted.take((key, quarters.quarter), store, rows)?;
+        }
+        quarters.count_active(&mut last_active);
+        quarters.is_dirty = true;
+        match device {
+            Some(device) => device.active_quarter = last_active,
+            None => quarters.deleted.put(key, last_active, rows),
+        }
+        Ok(())
+    }
+
+    /// Notes that this stamp may lack usage between two times.
+    pub fn add_failover(&mut self, replicated_until: Timestamp, at: Timestamp) {
+        if let Some(quarters) = &mut self.quarters {
+            let from = replicated_until.max(self.current.at);
+            quarters
+                .failovers
+                .add(quarter_of(from.min(at)), quarter_of(from.max(at)));
+            quarters.is_dirty = true;
+        }
+    }
+
+    pub fn settle_failovers(&mut self, outcome: FailoverUsage) {
+        if let Some(quarters) = &mut self.quarters {
+            quarters.failovers.settle(outcome);
+            quarters.is_dirty = true;
+        }
+    }
+
+    /// Adds `sign` times an item's traffic at the time of the last event. Replicas of an earlier level would not.
+    pub fn move_traffic(&mut self, item: &ShardBatchItem, sign: i64) {
+        if self.quarters.is_some() {
+            count_traffic(item, sign, &mut self.current.totals);
+        }
     }
 
     pub fn record(&mut self, at: Timestamp, event: UsageEvent, rows: &mut RowWriter<'_>) {
@@ -176,6 +228,8 @@ impl UsageLedger {
                 if step == DAY_MS && self.quarters.is_some() {
                     let [from, to] = [0, (before / DAY_MS) as u32].map(|day| day_key(space, self.tenant, day));
                     rows.delete_range(KeyRange { from, to });
+                    rows.delete_range(midnights::expired(space, self.tenant, (before / DAY_MS) as u32));
+                    rows.delete_range(deleted::expired(space, self.tenant, quarter_of(previous)));
                 }
             }
         }
@@ -200,11 +254,12 @@ impl UsageLedger {
     }
 
     pub(super) fn drain(&mut self, rows: &mut RowWriter<'_>) {
-        if std::mem::take(&mut self.is_dirty) {
+        let is_dirty = std::mem::take(&mut self.is_dirty);
+        if is_dirty {
             rows.put(head_key(rows.space, self.tenant), codec::encode(self));
-            if let Some(quarters) = &mut self.quarters {
-                quarters.drain(self.tenant, rows);
-            }
+        }
+        if let Some(quarters) = self.quarters.as_mut().filter(|it| is_dirty || it.is_dirty) {
+            quarters.drain(self.tenant, rows);
         }
     }
 }

@@ -2,11 +2,15 @@
 //! counts once (`docs/adr/0104`).
 
 mod day;
+mod deleted;
 #[cfg(test)]
 mod device_tests;
+mod failovers;
 mod ledger;
+mod midnights;
 mod quarters;
 pub mod query;
+mod split;
 #[cfg(test)]
 mod tests;
 
@@ -14,17 +18,18 @@ use std::collections::btree_map::{BTreeMap, Entry};
 use std::io;
 
 use actors::device::{DeviceState, Event, TelemetryHead, TwinSection};
-use actors::id::TenantId;
+use actors::id::{DeviceKey, TenantId};
 use actors::level::Level;
 use actors::time::Timestamp;
 use actors::usage::DeviceUsage;
 
 pub use ledger::UsageLedger;
-pub use quarters::split_head;
 use quarters::QuarterLedger;
+pub use split::{split_quarter, split_totals};
 
 use super::batch::ShardBatchItem;
 use super::census::TenantDeviceCounts;
+use crate::api::UsageCounts;
 use crate::feed::ShardCommand;
 use crate::keys::KeySpace;
 use crate::raft::machine::RowWriter;
@@ -125,6 +130,11 @@ pub fn is_activity(item: &ShardBatchItem) -> bool {
     })
 }
 
+/// The device that is active if `key` is: itself, or the owner of a module.
+pub fn billed_device(key: &DeviceKey) -> Option<DeviceKey> {
+    key.device.is_device().then(|| key.clone()).or_else(|| key.parent())
+}
+
 /// Counts an applied item. `before` is the device's telemetry head before the item, and `after` its state after it.
 pub fn count(
     item: &ShardBatchItem,
@@ -139,16 +149,13 @@ pub fn count(
         // Messages from before metering expire first, and have no known size.
         device.retained_messages = end_seq.saturating_sub(first_seq);
     }
+    let last_active = device.active_quarter;
     let reading = ledger.advance(item.at, rows);
-    let (totals, mut has_twin_update) = (&mut reading.totals, false);
+    count_traffic(item, 1, &mut reading.totals);
     for event in &item.events {
         match event {
             Event::TelemetryRecorded(recorded) => {
                 let bytes = recorded.telemetry.body.len() as u64;
-                totals.messages += 1;
-                totals.bytes += bytes as i64;
-                totals.units_4k += bytes.div_ceil(4 << 10).max(1) as i64;
-                totals.units_5k += bytes.div_ceil(5 << 10).max(1) as i64;
                 device.add_message(item.at, bytes);
                 end_seq = recorded.seq.saturating_add(1);
             }
@@ -160,19 +167,43 @@ pub fn count(
                 first_seq = *before_seq;
             }
             Event::SessionOpened(_) => {
-                totals.connects += 1;
                 let today = device.on_day(item.at);
                 today.connects = today.connects.saturating_add(1);
             }
-            Event::TwinSectionChanged(_) => has_twin_update = true,
-            Event::MessageQueued(_) => totals.messages_to_devices += 1,
             Event::DeviceDeleted => *device = DeviceUsage::default(),
             _ => {}
         }
     }
-    let is_merge = |event: &Event| matches!(event, Event::TwinForked(it) if it.is_merge);
-    totals.twin_updates += i64::from(has_twin_update && !item.events.iter().any(is_merge));
-    totals.stored_bytes += device.retained_bytes as i64 - retained_before as i64;
+    reading.totals.stored_bytes += device.retained_bytes as i64 - retained_before as i64;
     device.is_connected = after.session.as_deref().is_some_and(|session| session.connected);
     reading.connections += i64::from(device.is_connected) - i64::from(was_connected);
+    if let Some(quarters) = ledger
+        .quarters
+        .as_mut()
+        .filter(|_| device.active_quarter != last_active)
+    {
+        quarters.deleted.put(&item.key, last_active, rows);
+    }
+}
+
+/// Adds `sign` times the counts that do not depend on the state of the device.
+fn count_traffic(item: &ShardBatchItem, sign: i64, totals: &mut UsageCounts) {
+    let (mut has_twin_update, mut is_merge) = (false, false);
+    for event in &item.events {
+        match event {
+            Event::TelemetryRecorded(recorded) => {
+                let bytes = recorded.telemetry.body.len() as u64;
+                totals.messages += sign;
+                totals.bytes += sign * bytes as i64;
+                totals.units_4k += sign * bytes.div_ceil(4 << 10).max(1) as i64;
+                totals.units_5k += sign * bytes.div_ceil(5 << 10).max(1) as i64;
+            }
+            Event::SessionOpened(_) => totals.connects += sign,
+            Event::TwinSectionChanged(_) => has_twin_update = true,
+            Event::TwinForked(it) => is_merge |= it.is_merge,
+            Event::MessageQueued(_) => totals.messages_to_devices += sign,
+            _ => {}
+        }
+    }
+    totals.twin_updates += sign * i64::from(has_twin_update && !is_merge);
 }

@@ -6,20 +6,21 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use actors::id::{ShardMap, TenantId};
+use actors::id::TenantId;
 use actors::time::Timestamp;
 use actors::usage::quarter_of;
 use actors::wire::codec;
 use serde::{Deserialize, Serialize};
 
 use super::day::{day_key, QuarterChanges, UsageDay, AGE_MAX, QUARTERS_PER_DAY};
+use super::deleted::DeletedActivity;
+use super::failovers::FailoverHistory;
 use super::ledger::MeterReading;
-use crate::keys::{self, KeyRange, KeySpace};
+use super::midnights;
+use crate::keys::{KeyRange, KeySpace};
 use crate::raft::machine::RowWriter;
-use crate::shard::replication::split::ShardSplit;
-use crate::shard::rows::{decode_core, invalid, RowSource};
+use crate::shard::rows::{invalid, RowSource};
 use crate::state_kinds::RowKind;
-use crate::storage::StateView;
 
 /// More ranges are merged.
 const UNCOUNTED_RANGES_MAX: usize = 16;
@@ -32,13 +33,19 @@ pub(super) struct QuarterLedger {
     /// Inclusive ranges of quarter-hours in which activity is unknown.
     uncounted: Vec<(u32, u32)>,
     /// The quarter-hour and weight of each resharding. The weights of a shard and its descendants add up to zero.
-    splits: Vec<(u32, i64)>,
+    pub splits: Vec<(u32, i64)>,
     /// The current quarter-hour, and the reading before its first event.
     pub quarter: u32,
     opening: MeterReading,
     pub registered: u64,
     /// The current quarter-hour's changes to the numbers of devices, by the age of their last activity.
     last_active: BTreeMap<u32, i32>,
+    pub failovers: FailoverHistory,
+    #[serde(skip)]
+    pub deleted: DeletedActivity,
+    /// It has changed without an event.
+    #[serde(skip)]
+    pub is_dirty: bool,
     #[serde(skip)]
     day: UsageDay,
     #[serde(skip)]
@@ -94,9 +101,9 @@ impl QuarterLedger {
         *last_active = self.quarter;
     }
 
-    fn add_devices(&mut self, last_active: u32, count: i32) {
+    pub fn add_devices(&mut self, last_active: u32, count: i32) {
         let age = self.quarter.checked_sub(last_active);
-        if let Some(age) = age.filter(|age| last_active > 0 && *age <= AGE_MAX) {
+        if let Some(age) = age.filter(|age| last_active > 0 && count != 0 && *age <= AGE_MAX) {
             *self.last_active.entry(age).or_default() += count;
         }
     }
@@ -128,6 +135,7 @@ impl QuarterLedger {
         self.last_active.clear();
         (day_of(at) > self.day.number).then(|| {
             rows.put(day_key(rows.space, tenant, self.day.number), self.day.row.clone());
+            midnights::write(&self.day, tenant, rows);
             let next = self.day.followed_by(day_of(at));
             std::mem::replace(&mut self.day, next)
         })
@@ -143,6 +151,10 @@ impl QuarterLedger {
     ) {
         let [from, to] = [day_of(before.at) + 1, u32::MAX].map(|day| day_key(rows.space, tenant, day));
         rows.delete_range(KeyRange { from, to });
+        // A gap is undone for a day, so the wrong clock has finished at most one.
+        for day in [day_of(at), day_of(ahead_from)] {
+            midnights::delete(day, tenant, rows);
+        }
         let (now, restored) = (quarter_of(at), self.day_before_gap.take());
         for (_, to) in self.uncounted.iter_mut().filter(|(from, _)| *from == 0) {
             *to = now.min(*to);
@@ -186,53 +198,18 @@ impl QuarterLedger {
 
     pub fn drain(&mut self, tenant: TenantId, rows: &mut RowWriter<'_>) {
         rows.put(head_key(rows.space, tenant), codec::encode(self));
+        self.deleted.clear();
+        self.is_dirty = false;
         if std::mem::take(&mut self.is_day_dirty) {
             rows.put(day_key(rows.space, tenant, self.day.number), self.day.row.clone());
         }
     }
 }
 
-/// The head of a [`QuarterLedger`] in one descendant of its shard. Each descendant takes over its own devices as they
-/// are in `view`, so the counts add up even if the descendants are copied at different times. Scans the devices.
-pub fn split_head(
-    (view, space): (&dyn StateView, KeySpace),
-    split: ShardSplit,
-    (tenant, head): (TenantId, &[u8]),
-) -> io::Result<Vec<u8>> {
-    let mut ledger: QuarterLedger = codec::decode(head).map_err(invalid)?;
-    let keeps_history = split.has_audit_chain();
-    if !keeps_history {
-        ledger = QuarterLedger {
-            quarter: ledger.quarter,
-            ..QuarterLedger::default()
-        };
-    }
-    ledger.registered = 0;
-    let (range, mut result) = (space.range_with(RowKind::Device, &[&tenant.0.to_be_bytes()]), Ok(()));
-    view.scan(&range.from, &range.to, &mut |key, core| {
-        if let Some(key) = keys::parse_device(key).filter(|key| key.device.is_device()) {
-            result = decode_core(core).map(|(state, usage)| {
-                let is_own = split.has_device(&key);
-                ledger.registered += u64::from(is_own && state.registration.is_some());
-                if is_own != keeps_history {
-                    ledger.add_devices(usage.active_quarter, if is_own { 1 } else { -1 });
-                }
-            });
-        }
-        result.is_ok()
-    })?;
-    let ancestor = ShardMap::new(split.source_shards).ancestor_of(split.target);
-    let weight = xxhash_rust::xxh3::xxh3_64(&ancestor.0.to_be_bytes()) as i64;
-    let others = i64::from(split.target_shards / split.source_shards) - 1;
-    let weight = weight.wrapping_mul(if keeps_history { others } else { -1 });
-    ledger.splits.push((ledger.quarter, weight));
-    result.map(|()| codec::encode(&ledger))
-}
-
 fn day_of(at: Timestamp) -> u32 {
     quarter_of(at) / QUARTERS_PER_DAY
 }
 
-fn head_key(space: KeySpace, tenant: TenantId) -> Vec<u8> {
+pub(super) fn head_key(space: KeySpace, tenant: TenantId) -> Vec<u8> {
     space.key_with(RowKind::UsageQuarter, &[&tenant.0.to_be_bytes()])
 }

@@ -11,6 +11,7 @@ use actors::wire::codec;
 
 use super::day::{day_key, DayReader, QUARTERS_PER_DAY};
 use super::ledger::{reading_key, MeterReading, UsageLedger, HEARTBEAT_AFTER_MS};
+use super::midnights;
 use super::quarters::QuarterLedger;
 use crate::api::{PeriodUsage, UsageCounts, UsageReport};
 use crate::keys::{KeyRange, KeySpace};
@@ -23,12 +24,13 @@ use crate::storage::StateView;
 const SKIPPED_ROWS_MAX: u64 = 8;
 
 /// A tenant's state at the start of a quarter-hour.
-struct BoundaryState {
-    reading: MeterReading,
-    registered: u64,
+#[derive(Clone, Copy)]
+pub(super) struct BoundaryState {
+    pub reading: MeterReading,
+    pub registered: u64,
     /// Since the previous boundary.
-    active: i64,
-    is_rounded: bool,
+    pub active: i64,
+    pub is_rounded: bool,
 }
 
 /// The usage between consecutive `boundaries`, which are ascending quarter-hours.
@@ -44,6 +46,7 @@ pub fn read(
         report.counted_since = Some(now);
     }
     let (census, mut periods) = (TenantDeviceCounts::read(view, space)?, Vec::new());
+    let starts = Vec::from_iter(boundaries.iter().copied().map(quarter_of));
     for &tenant in tenants {
         let mut ledger = UsageLedger::load(view, space, tenant)?;
         report.counted_since = report.counted_since.max(ledger.counted_since);
@@ -51,8 +54,17 @@ pub fn read(
         let stored = ledger.quarters.take();
         let quarters = stored.unwrap_or_else(|| QuarterLedger::new(ledger.current, census.of(tenant)));
         let hourly = boundaries.partition_point(|time| *time <= quarters.hourly_until);
-        let mut states = hourly_states(view, space, &ledger, &boundaries[..hourly])?;
-        add_quarter_states(view, space, (&ledger, &quarters), boundaries, &mut states)?;
+        let hourly = hourly_states(view, space, &ledger, &boundaries[..hourly])?;
+        let mut states = Vec::from_iter(hourly.into_iter().map(Some));
+        states.resize(boundaries.len(), None);
+        midnights::read(
+            (view, space),
+            (tenant, quarters.quarter / QUARTERS_PER_DAY),
+            &starts,
+            &mut states,
+        )?;
+        read_days((view, space), (&ledger, &quarters), &starts, &mut states)?;
+        let states = Vec::from_iter(states.into_iter().flatten());
         for (index, (times, states)) in (0..).zip(boundaries.windows(2).zip(states.windows(2))) {
             let [before, after] = [0, 1].map(|end| states[end].reading.totals_at(now.min(times[end])));
             let [from, to] = [times[0], times[1]].map(quarter_of);
@@ -64,6 +76,7 @@ pub fn read(
                 lacks_registered_devices: times[1] <= quarters.hourly_until,
                 is_rounded: states[0].is_rounded || states[1].is_rounded,
                 split_balance: quarters.split_balance(to),
+                failover: quarters.failovers.within(from, to),
             };
             periods.extend((period != PeriodUsage::default()).then_some(((tenant, index), period)));
         }
@@ -72,46 +85,46 @@ pub fn read(
     Ok(report)
 }
 
-/// Appends the states at the remaining `times`.
-fn add_quarter_states(
-    view: &dyn StateView,
-    space: KeySpace,
+/// Fills in all missing `states`. `boundaries` are ascending quarter-hours.
+fn read_days(
+    (view, space): (&dyn StateView, KeySpace),
     (ledger, quarters): (&UsageLedger, &QuarterLedger),
-    times: &[Timestamp],
-    states: &mut Vec<BoundaryState>,
+    boundaries: &[u32],
+    states: &mut [Option<BoundaryState>],
 ) -> io::Result<()> {
-    let next_day = |states: &[BoundaryState]| Some(quarter_of(*times.get(states.len())?) / QUARTERS_PER_DAY);
-    let add = |(day, row): (u32, &[u8]), last_day: u32, states: &mut Vec<BoundaryState>| -> io::Result<()> {
+    // The next one is last.
+    let mut missing = Vec::from_iter((0..states.len()).rev().filter(|index| states[*index].is_none()));
+    let next_day = |missing: &[usize]| missing.last().map(|index| boundaries[*index] / QUARTERS_PER_DAY);
+    let mut add = |(day, row): (u32, &[u8]), last_day: u32, missing: &mut Vec<usize>| -> io::Result<()> {
         let mut reader = DayReader::new(day, row)?;
-        while next_day(states).is_some_and(|next| next <= last_day) {
-            reader.advance_to(quarter_of(times[states.len()]))?;
-            let previous = states.len().checked_sub(1).map(|index| quarter_of(times[index]));
-            states.push(BoundaryState {
+        while let Some(index) = missing.pop_if(|index| boundaries[*index] / QUARTERS_PER_DAY <= last_day) {
+            reader.advance_to(boundaries[index])?;
+            states[index] = Some(BoundaryState {
                 reading: reader.reading,
                 registered: reader.registered,
-                active: previous.map_or(0, |from| reader.active_since(from)),
+                active: index.checked_sub(1).map_or(0, |it| reader.active_since(boundaries[it])),
                 is_rounded: false,
             });
         }
         Ok(())
     };
     let today = quarters.today(&ledger.current);
-    while let Some(first) = next_day(states).filter(|day| *day < today.number) {
+    while let Some(first) = next_day(&missing).filter(|day| *day < today.number) {
         let [from, to] = [first, today.number].map(|day| day_key(space, ledger.tenant, day));
-        let (known, mut result) = (states.len(), Ok(()));
+        let (before, mut result) = (missing.len(), Ok(()));
         view.scan(&from, &to, &mut |key, row| {
             let day = key.last_chunk().map_or(0, |day| u32::from_be_bytes(*day));
-            if next_day(states).is_some_and(|next| next <= day) {
-                result = add((day, row), day, states);
+            if next_day(&missing).is_some_and(|next| next <= day) {
+                result = add((day, row), day, &mut missing);
             }
-            result.is_ok() && next_day(states).is_some_and(|next| u64::from(next - day) <= SKIPPED_ROWS_MAX)
+            result.is_ok() && next_day(&missing).is_some_and(|next| u64::from(next - day) <= SKIPPED_ROWS_MAX)
         })?;
         result?;
-        if states.len() == known {
+        if missing.len() == before {
             break;
         }
     }
-    add((today.number, &today.row), u32::MAX, states)
+    add((today.number, &today.row), u32::MAX, &mut missing)
 }
 
 /// The states at times that were metered only by the hour.

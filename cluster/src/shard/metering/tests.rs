@@ -1,16 +1,17 @@
 //! The usage of any period equals the events in it, whatever the clock does and whenever a replica restarts.
 
 use actors::device::{Command, Precondition};
-use actors::usage::{DAY_MS, HOUR_MS};
+use actors::usage::{DAY_MS, HOUR_MS, QUARTER_MS};
 use actors::wire::codec;
 use proptest::prelude::*;
 
 use super::*;
-use crate::api::{UsageCounts, UsageEvent};
+use crate::api::{PeriodUsage, UsageCounts, UsageEvent, UsageReport};
 use crate::payload::PAYLOAD_FEED;
 use crate::raft::machine::{hash_rows, GroupMachine};
 use crate::shard::apply::ShardApply;
 use crate::storage::memory::MemoryState;
+use crate::storage::{StateBatch, StateOp};
 use crate::testing::applied::{commit, entry, replica};
 use crate::testing::fleet::{device, payload, TestFleet};
 use crate::testing::SHARD;
@@ -34,14 +35,14 @@ fn usage(store: &dyn StateStore, space: KeySpace, hours: &[u64]) -> Vec<UsageCou
 /// Each event is a message at a minute after `START`, with a change of the connections.
 fn write(store: &dyn StateStore, (space, tenant): (KeySpace, TenantId), events: impl IntoIterator<Item = (u64, i64)>) {
     let batch = RowWriter::collect(space, |rows| {
-        let mut device = DeviceUsage::default();
+        let mut last_active = 0;
         let mut ledger = UsageLedger::new(tenant);
         ledger.quarters = Some(QuarterLedger::new(ledger.current, 0));
         for (minute, connections) in events {
             let reading = ledger.advance(Timestamp(START + minute * 60_000), rows);
             reading.totals.messages += 1;
             reading.connections += connections;
-            ledger.count_active(&mut device);
+            ledger.quarters.as_mut().unwrap().count_active(&mut last_active);
         }
         ledger.drain(rows);
         Ok(())
@@ -173,6 +174,49 @@ fn replicas_agree_and_repeated_entries_count_once() {
 }
 
 #[test]
+fn the_index_of_midnights_changes_no_result() {
+    let store = MemoryState::new();
+    // Busy, quiet and empty days, and a clock that is ahead over a midnight, at a time that is reached later.
+    let busy = |from: u64, to: u64| (from..to).step_by(35);
+    let days = (3..100).flat_map(|day| busy(day * 1440, day * 1440 + [1440, 1440, 40, 1440, 0][day as usize % 5]));
+    let minutes = busy(0, 2000)
+        .chain(busy(52 * 1440 + 600, 53 * 1440 + 100))
+        .chain(busy(2000, 3000))
+        .chain(days);
+    write(&store, (SPACE, TENANT), minutes.map(|minute| (minute, 1)));
+    let read = || {
+        let forms = [0, 4, 73, 74, 95]
+            .into_iter()
+            .flat_map(|offset| [1, 28, 31].map(|days| (offset, days)));
+        Vec::from_iter(forms.map(|(offset, days)| {
+            let times = (0..110)
+                .step_by(days)
+                .map(|day| Timestamp(START + day * DAY_MS + offset * QUARTER_MS));
+            let times = Vec::from_iter(times);
+            query::read(&*store.view(), SPACE, &[TENANT], &times, Timestamp(u64::MAX))
+                .unwrap()
+                .periods
+        }))
+    };
+    let delete = |kind| {
+        let crate::keys::KeyRange { from, to } = SPACE.range(kind);
+        let mut rows = 0;
+        let mut count = |_: &[u8], _: &[u8]| {
+            rows += 1;
+            true
+        };
+        store.view().scan(&from, &to, &mut count).unwrap();
+        let ops = vec![StateOp::DeleteRange { from, to }];
+        store.write(StateBatch { ops }).unwrap();
+        rows
+    };
+    let indexed = read();
+    assert!(delete(RowKind::UsageMidnight) > 37 * 50);
+    assert_eq!(indexed, read());
+}
+
+/// Includes what a cluster adds to the reads: encoding, decoding and adding up the responses of the shards.
+#[test]
 #[ignore = "measures the machine"]
 #[allow(clippy::disallowed_methods, clippy::print_stdout)]
 fn measure_a_year_of_100_tenants() {
@@ -189,41 +233,63 @@ fn measure_a_year_of_100_tenants() {
             ..SPACE
         })
     };
-    let one_shard = MemoryState::new();
-    for tenant in &tenants {
-        write(
-            &one_shard,
-            (SPACE, *tenant),
-            (0..=366 * 96).map(|quarter| (quarter * 15, 1)),
-        );
-    }
-    for space in spaces() {
-        let (all, mut ops) = (SPACE.all(), Vec::new());
-        let mut copy = |key: &[u8], value: &[u8]| {
-            let (key, value) = (crate::keys::rebase(key, space).unwrap(), value.to_vec());
-            ops.push(crate::storage::StateOp::Put { key, value });
-            true
-        };
-        one_shard.view().scan(&all.from, &all.to, &mut copy).unwrap();
-        store.write(crate::storage::StateBatch { ops }).unwrap();
+    let template = MemoryState::new();
+    write(
+        &template,
+        (SPACE, TENANT),
+        (0..=366 * 96).map(|quarter| (quarter * 15, 1)),
+    );
+    // In key order, so that nothing is compacted. The hourly readings are not read.
+    let kinds = [
+        RowKind::UsageDay,
+        RowKind::UsageHead,
+        RowKind::UsageMidnight,
+        RowKind::UsageQuarter,
+    ];
+    for (space, kind) in spaces().flat_map(|space| kinds.map(|kind| (space, kind))) {
+        for tenant in &tenants {
+            let (range, mut ops) = (SPACE.range(kind), Vec::new());
+            let mut copy = |key: &[u8], value: &[u8]| {
+                let rest = &crate::keys::after_kind(key, kind).unwrap()[4..];
+                let value = match kind {
+                    RowKind::UsageHead => [&codec::encode(tenant), &value[codec::encode(&TENANT).len()..]].concat(),
+                    _ => value.to_vec(),
+                };
+                let key = space.key_with(kind, &[&tenant.0.to_be_bytes(), rest]);
+                ops.push(StateOp::Put { key, value });
+                true
+            };
+            template.view().scan(&range.from, &range.to, &mut copy).unwrap();
+            store.write(StateBatch { ops }).unwrap();
+        }
     }
     store.flush().unwrap();
-    for (days, offset_ms) in [(365, 0), (30, 0), (1, 0), (30, 73 * 900_000), (1, 73 * 900_000)] {
-        let times: Vec<_> = (0..365)
-            .step_by(days)
-            .chain([365])
-            .map(|day| Timestamp(START + day * DAY_MS + offset_ms))
-            .collect();
-        let started = std::time::Instant::now();
-        let reports =
-            spaces().map(|space| query::read(&*store.view(), space, &tenants, &times, Timestamp(u64::MAX)).unwrap());
-        assert_eq!(
-            reports
-                .flat_map(|it| it.periods.into_values())
-                .map(|it| it.counts.messages)
-                .sum::<i64>(),
-            16 * 100 * 365 * 96
-        );
-        println!("periods of {days} days at {offset_ms} ms: {:?}", started.elapsed());
+    // The quarter-hours of midnight in winter and in summer.
+    for (zone, winter, summer) in [("UTC", 0, 0), ("+05:45", 73, 73), ("+01:00 with summer time", 92, 88)] {
+        for days in [365, 30, 1] {
+            let midnight = |day| if (88..298).contains(&day) { summer } else { winter };
+            let starts = (0..360)
+                .step_by(days)
+                .chain(360..365)
+                .filter(|day| days == 1 || *day < 360);
+            let times = starts
+                .chain([365])
+                .map(|day| Timestamp(START + day * DAY_MS + midnight(day) * QUARTER_MS));
+            let (times, started) = (Vec::from_iter(times), std::time::Instant::now());
+            let mut sum = BTreeMap::<_, PeriodUsage>::new();
+            for space in spaces() {
+                let part = query::read(&*store.view(), space, &tenants, &times, Timestamp(u64::MAX)).unwrap();
+                let part: UsageReport = codec::decode(&codec::encode(&part)).unwrap();
+                part.periods
+                    .iter()
+                    .for_each(|(key, it)| sum.entry(*key).or_default().add(it));
+            }
+            println!("{zone}, periods of {days} days: {:?}", started.elapsed());
+            assert_eq!(
+                sum.values().map(|it| it.counts.messages).sum::<i64>(),
+                16 * 100 * 365 * 96
+            );
+            assert!(sum.values().all(|it| it.active() == Some(16)));
+        }
     }
 }

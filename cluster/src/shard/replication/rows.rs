@@ -53,7 +53,9 @@ fn without_device_counts<'a>(key: &[u8], value: &'a [u8]) -> Option<&'a [u8]> {
     if is_of(RowKind::Device) {
         Some(crate::shard::rows::core_without_activity(value))
     } else {
-        (!is_of(RowKind::UsageQuarter) && !is_of(RowKind::UsageDay)).then_some(value)
+        use RowKind::{DeletedActivity, UsageDay, UsageMidnight, UsageQuarter};
+        let kinds = [UsageQuarter, UsageDay, UsageMidnight, DeletedActivity];
+        (!kinds.into_iter().any(is_of)).then_some(value)
     }
 }
 
@@ -186,6 +188,10 @@ impl TenantSnapshot {
                     let Some(value) = value else { return true };
                     let value = match self.split {
                         _ if keys::parse_index_tenant(key).is_some_and(|tenant| tenant != self.tenant) => None,
+                        // The totals are divided only together with their quarter-hours.
+                        Some(split) if self.omits_device_counts && keys::kind_of(key) == Some(RowKind::UsageHead) => {
+                            split.has_audit_chain().then(|| value.to_vec())
+                        }
                         Some(split) => split
                             .row((&*self.view, self.space), key, value)
                             .unwrap_or_else(|error| {

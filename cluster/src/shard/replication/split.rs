@@ -19,6 +19,7 @@ use crate::api::{manifest_shard, DeadLetterChange, FeedCursor, FeedGroup, FeedGr
 use crate::feed::{dead_letters, ShardCommand};
 use crate::keys::{self, KeySpace};
 use crate::shard::job_executions::JobExecutionRow;
+use crate::shard::metering;
 use crate::state_kinds::{InReshard, RowKind};
 use crate::storage::StateView;
 
@@ -44,6 +45,12 @@ impl ShardSplit {
         ShardMap::new(self.target_shards).shard_of(key) == self.target
     }
 
+    /// For a key that ends with the hash that places a device.
+    pub fn has_device_hash(self, key: &[u8]) -> bool {
+        let hash = key.last_chunk().map(|hash| u64::from_be_bytes(*hash));
+        hash.is_none_or(|hash| hash % u64::from(self.target_shards) == u64::from(self.target.0))
+    }
+
     pub fn has_audit_chain(self) -> bool {
         ShardMap::new(self.source_shards).contains(self.target)
     }
@@ -55,8 +62,11 @@ impl ShardSplit {
         key: &[u8],
         value: &[u8],
     ) -> io::Result<Option<Vec<u8>>> {
-        if let Some(tenant) = keys::after_kind(key, RowKind::UsageQuarter).and_then(|_| keys::tenant_of(key)) {
-            return crate::shard::metering::split_head((view, space), self, (tenant, value)).map(Some);
+        let tenant_if = |kind| keys::after_kind(key, kind).and_then(|_| keys::tenant_of(key));
+        if let Some(tenant) = tenant_if(RowKind::UsageQuarter) {
+            return metering::split_quarter((view, space), self, (tenant, value)).map(Some);
+        } else if let Some(tenant) = tenant_if(RowKind::UsageHead) {
+            return metering::split_totals((view, space), self, (tenant, value));
         }
         let Some(job) = keys::after_kind(key, RowKind::ExecutionCounts) else {
             return Ok(self.row_by_itself(key, value));
@@ -93,6 +103,7 @@ impl ShardSplit {
         };
         let belongs = match kind.lifecycle().reshard {
             InReshard::ByDevice => keys::device_of(key).is_none_or(|device| self.has_device(&device)),
+            InReshard::ByDeviceHash => self.has_device_hash(key),
             InReshard::ByDeadLetter => dead_letters::device_of_row(key, value).is_none_or(has_device),
             InReshard::ByGroup => has_group(),
             InReshard::SpreadOffsets => {
@@ -155,6 +166,7 @@ impl ShardSplit {
             ShardCommand::EnableFeeds
             | ShardCommand::EnableMetering(_)
             | ShardCommand::EnableDeviceCounts(_)
+            | ShardCommand::RecoverUsage(..)
             | ShardCommand::ExpireSessions { .. }
             | ShardCommand::Archive(_)
             | ShardCommand::Outbox(_) => true,
