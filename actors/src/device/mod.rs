@@ -7,6 +7,7 @@ mod answer;
 mod apply;
 mod audit;
 mod command;
+mod component_marker;
 mod credentials;
 mod decide;
 mod dedup;
@@ -35,6 +36,8 @@ pub use command::{
     CloseCause, Command, Fence, NewDevice, OpenSession, Policy, Precondition, PublishDelivery, Qos, SectionWrite,
     SessionSubscription, TelemetryMessage, TwinMatch, TwinSection, Will, WriteMode, WriteOrigin, EXPIRY_NEVER_SECS,
 };
+pub use component_marker::mark_components;
+pub(crate) use component_marker::{mark_for_device, MARKER_KEY};
 pub use credentials::{
     AuthProof, CredentialsKind, DeviceCredentials, SecretKey, Thumbprint, VerifiedCredential, KEY_BYTES_MAX,
     KEY_BYTES_MIN, SIGNED_BYTES_MAX,

@@ -385,7 +385,10 @@ impl DeviceActor {
             return;
         }
         let mut extra_events = rule_events;
-        for action in actions {
+        for mut action in actions {
+            if let Command::UpdateTwin { writes, .. } = &mut action.command {
+                crate::device::mark_for_device(&self.head, policy.rules.schemas(self.slot.key.tenant), writes);
+            }
             let decided = (self.shared.rules.decide)(&self.slot.key, &self.head, &action.command, policy, at);
             match decided {
                 Ok(action_events) => {

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::device::{
     desired_patch_json, CloseCause, Command, DeviceState, Event, MessageQueued, Qos, RegistrationStatus, SectionWrite,
-    TakenMessage, TwinSection, TwinSectionChanged, WriteMode,
+    TakenMessage, TwinSection, TwinSectionChanged, WriteMode, MARKER_KEY,
 };
 use crate::edge::EdgeEvent;
 use crate::id::{DeviceKey, GatewayId};
@@ -176,6 +176,12 @@ fn desired_patch(previous: Option<&str>, change: &TwinSectionChanged) -> Option<
     let old: JsonObject = serde_json::from_str(previous.unwrap_or("{}")).ok()?;
     let new: JsonObject = serde_json::from_str(&change.json).ok()?;
     let mut patch = difference(&old, &new);
+    // Every patch of a component needs its marker.
+    for (name, members) in &mut patch {
+        if let (Value::Object(members), Some(marker)) = (members, new.get(name).and_then(|it| it.get(MARKER_KEY))) {
+            members.insert(MARKER_KEY.to_owned(), marker.clone());
+        }
+    }
     patch.insert("$version".to_owned(), change.section_version.into());
     Some(Value::Object(patch).to_string())
 }

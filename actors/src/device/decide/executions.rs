@@ -419,7 +419,8 @@ impl WorkingState<'_> {
                     })
                 };
                 let writes = [write(TwinSection::Tags, tags), write(TwinSection::Desired, desired)];
-                let writes: Vec<_> = writes.into_iter().flatten().collect();
+                let mut writes: Vec<_> = writes.into_iter().flatten().collect();
+                crate::device::mark_for_device(&self.state, self.schemas(), &mut writes);
                 extended = writes.iter().find_map(|write| self.current().module_write(write));
                 #[cfg(feature = "planted")]
                 if execution.position.is_multiple_of(16) && crate::planted::is(crate::planted::Planted::JobTwice) {

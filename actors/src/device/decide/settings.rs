@@ -1,9 +1,11 @@
 //! Reconciles a device's `desired` section with the configurations that match it, after each change to the device.
 
+use std::cell::LazyCell;
 use std::collections::BTreeMap;
 
 use super::working_state::WorkingState;
 use super::DecisionContext;
+use crate::device::component_marker::{is_component, model_of, MARKER_KEY, MARKER_VALUE};
 use crate::device::document::{parse_object, CanonicalJson, CanonicalObject};
 use crate::device::jobs::{insert, overlap, value_at, JobId, ManagedPath, POSITIONS_END};
 use crate::device::{Event, Refusal, SectionWrite, TwinSection, WriteMode, WriteOrigin};
@@ -106,6 +108,21 @@ impl WorkingState<'_> {
         }
     }
 
+    /// Also marks the components whose settings were written before the device had its model.
+    fn add_component_markers(&self, managed: &[ManagedPath], desired: &CanonicalObject, patch: &mut CanonicalObject) {
+        let nested = managed.iter().filter(|it| it.path.len() > 1 && !it.overridden);
+        let model = LazyCell::new(|| model_of(&self.state, self.schemas()));
+        for name in nested.map(|it| &it.path[0]) {
+            let path = [name.clone(), MARKER_KEY.to_owned()];
+            let marker = value_at(patch, &path).or(value_at(desired, &path));
+            let is_decided = marker.is_some_and(|it| *it != CanonicalJson::Null)
+                || managed.iter().any(|it| overlap(&it.path, &path));
+            if !is_decided && model.as_deref().is_some_and(|model| is_component(model, name)) {
+                insert(patch, &path, CanonicalJson::Scalar(MARKER_VALUE.into()));
+            }
+        }
+    }
+
     fn apply_settings(
         &mut self,
         overrides: bool,
@@ -139,6 +156,7 @@ impl WorkingState<'_> {
                 insert(&mut patch, &known.path, CanonicalJson::Null);
             }
         }
+        self.add_component_markers(&managed, &desired, &mut patch);
         if !patch.is_empty() {
             let write = SectionWrite {
                 section: TwinSection::Desired,

@@ -8,6 +8,7 @@ use crate::device::{
     apply, device_view, DeviceSession, DeviceState, Event, Refusal, SectionWrite, TwinSection, WriteOrigin,
 };
 use crate::expr::Expr;
+use crate::payload::TenantSchemas;
 use crate::time::Timestamp;
 
 /// A working copy of the device state with the events decided so far applied, used to derive follow-up events.
@@ -46,6 +47,10 @@ impl<'a> WorkingState<'a> {
 
     pub(super) fn now(&self) -> Timestamp {
         self.context.now
+    }
+
+    pub(super) fn schemas(&self) -> &TenantSchemas {
+        self.context.policy.rules.schemas(self.context.key.tenant)
     }
 
     pub(super) fn push(&mut self, event: Event) {

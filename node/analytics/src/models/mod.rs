@@ -1,7 +1,6 @@
 //! Applies a tenant's device models to its fleet. The `dtdl` crate parses the models.
 
 pub mod assignment;
-mod component_marker;
 pub mod enforcement;
 pub mod report;
 pub mod standing;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use actors::device::jobs::JobAction;
-use actors::device::{SectionWrite, TwinSection};
+use actors::device::{mark_components, SectionWrite, TwinSection};
 use actors::expr::{Expr, ExprDialect, ExprParseError, FieldPath, NameRoot};
 use actors::id::{DeviceId, DeviceKey};
 use cluster::api::{CountQuery, DeviceQuery};
@@ -15,7 +15,7 @@ use node_backend::{TenantCallError, TenantClient};
 use serde_json::Value;
 
 use super::enforcement::enforcement;
-use super::{component_marker, model_of};
+use super::model_of;
 
 const CONCURRENT_READS: usize = 64;
 /// For longer lists, a search is faster than reading each twin.
@@ -40,8 +40,6 @@ pub enum ModelCheckError {
 pub struct ModelFindings {
     /// For each model that only reports. The paths are as in [`ModelCheckError::Mismatch`].
     pub reported: BTreeMap<String, Vec<FieldMismatch>>,
-    /// The components that lack `"__t": "c"` in a document for many devices, whose models may differ.
-    pub unmarked: BTreeSet<String>,
 }
 
 /// What an operator sends to devices.
@@ -70,13 +68,6 @@ impl<'a> DeviceWrite<'a> {
         }
         mismatches
     }
-
-    fn unmarked(&self, model: &DeviceModel) -> Vec<&str> {
-        match self {
-            Self::Desired(patch) => component_marker::unmarked(model, patch),
-            Self::Method(..) => Vec::new(),
-        }
-    }
 }
 
 /// Checks each write against the models of the devices that would receive it.
@@ -103,16 +94,12 @@ impl ModelValidator<'_> {
         ) else {
             return Ok(ModelFindings::default());
         };
-        if let Some(json) = component_marker::with_markers(&write.json, &component_marker::unmarked(&model, &patch)) {
-            write.json = json;
-        }
+        mark_components(&model, write);
         remove_unchanged(
             &mut patch,
             &serde_json::from_str(&twin.sections[TwinSection::Desired as usize].json).unwrap_or_default(),
         );
-        let mut findings = self.check([model], &DeviceWrite::Desired(patch))?;
-        findings.unmarked.clear();
-        Ok(findings)
+        self.check([model], &DeviceWrite::Desired(patch))
     }
 
     pub async fn check_devices(
@@ -124,8 +111,7 @@ impl ModelValidator<'_> {
         if devices.len() > READ_TWINS_MAX {
             let devices = BTreeSet::from_iter(devices);
             for model in self.models_in_use(None).await? {
-                let is_fine = write.mismatches(&model).is_empty() && write.unmarked(&model).is_empty();
-                if !is_fine && self.has_any_device(&model, &devices).await? {
+                if !write.mismatches(&model).is_empty() && self.has_any_device(&model, &devices).await? {
                     models.insert(model.id.clone(), model);
                 }
             }
@@ -157,9 +143,6 @@ impl ModelValidator<'_> {
     ) -> Result<ModelFindings, ModelCheckError> {
         let (definitions, mut findings) = (self.client.backend.definitions(), ModelFindings::default());
         for model in models {
-            findings
-                .unmarked
-                .extend(write.unmarked(&model).into_iter().map(str::to_owned));
             let (mismatches, model) = (write.mismatches(&model), model.id.clone());
             if mismatches.is_empty() {
                 continue;

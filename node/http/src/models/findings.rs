@@ -30,15 +30,11 @@ pub fn report(context: &HttpRequestContext, findings: &ModelFindings) {
 
 /// Only adds the warnings to the response.
 pub fn warn(context: &HttpRequestContext, findings: &ModelFindings) {
-    let unmarked = (!findings.unmarked.is_empty()).then(|| {
-        let names = listed(&findings.unmarked).join(", ");
-        format!(r#"Plug and Play devices ignore a component without "__t": "c"; add it to {names}"#)
-    });
     let reported = findings.reported.iter().map(|(model, mismatches)| {
         let lines = listed(mismatches.iter().map(|it| format!("{}: {}", it.path, it.detail))).join("; ");
         format!("model {model} would reject this if it were enforced: {lines}")
     });
-    let warnings: Vec<_> = unmarked.into_iter().chain(reported).take(WARNINGS_MAX).collect();
+    let warnings: Vec<_> = reported.take(WARNINGS_MAX).collect();
     if !warnings.is_empty() {
         context.request.extensions_mut().insert(ResponseWarnings(warnings));
     }
