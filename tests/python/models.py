@@ -1,9 +1,10 @@
 """Device models validate operators' writes, label values, and never reject telemetry."""
 
 import json
+import os
 import sys
 
-from edges import webhook
+from edges import Device, webhook
 from polling import eventually
 from secure_cluster import ROOT, execute, run_node
 from stamp_cluster import Stamp, run_scenario
@@ -180,6 +181,76 @@ def components(cluster: Stamp, _: Stamp) -> None:
     )
 
 
+def markers(cluster: Stamp, _: Stamp) -> None:
+    cluster.create()
+    speed = {"@type": "Property", "name": "speed", "schema": "double", "writable": True}
+    motor = {"@id": "dtmi:acme:Motor;1", "@type": "Interface", "contents": [speed]}
+    parts = [{"@type": "Component", "name": name, "schema": it} for name, it in (("a", motor), ("b", motor["@id"]))]
+    model = {"@context": "dtmi:dtdl:context;3", "@id": "dtmi:acme:Mill;1", "@type": "Interface", "contents": parts}
+    cluster.run("model", "put", cluster.scratch("mill.json", json.dumps(model)))
+    devices = {name: Device(cluster, name, cluster.result("device", "create", name)["key"]) for name in ("mill", "x")}
+
+    def receives(component: str, value: int) -> None:
+        for name, marker in (("mill", {"__t": "c"}), ("x", {})):
+            patches, expected = devices[name].of, {"speed": value} | marker
+            eventually(f"{name} gets {expected}", lambda: expected in [it.get(component) for it in patches("twin")])  # noqa: B023
+
+    def configure(value: int) -> None:
+        body = {"where": True, "desired": {"a": {"speed": value}}}
+        eventually("no rollout runs", lambda: cluster.send("PUT", "/api/v1/configurations/c", body).status == 200)
+
+    def desired() -> object:
+        return api(cluster, "GET", "devices/mill/twin")["desired"].get("a")
+
+    configure(1)
+    eventually("the configuration applies", lambda: desired() == {"speed": 1})
+    cluster.run("model", "assign", "dtmi:acme:Mill;1", "--where", "id = 'mill'")
+    assert desired() == {"__t": "c", "speed": 1}
+    configure(2)
+    receives("a", 2)
+    for value in (3, 4):
+        twin = {"desired": {"b": {"speed": value}}}
+        api(cluster, "POST", "jobs", {"name": str(value), "where": True, "do": {"twin": twin}})
+        receives("b", value)
+        for device in devices.values():
+            device.publish("twin/reported/1", twin["desired"])
+    api(cluster, "PUT", "rules/r", {"raise": "body.t > 0", "then": [{"twin": {"desired": {"b": {"speed": 5}}}}]})
+    for name in devices:
+        store(cluster, name, [{"t": 1}])
+    receives("b", 5)
+
+
+def released_standby(cluster: Stamp, standby: Stamp) -> None:
+    """A standby of the previous release gets nothing that it cannot apply."""
+    binary, standby.binary = standby.binary, os.environ["HOLDFAST_RELEASED_BIN"]
+    start(cluster)
+    standby.create()
+    cluster.link(standby)
+    standing = ("model", "assign", PUMP, "--where", "id = 'plain'", "--standing")
+    setting = ("model", "set", PUMP, "--enforcement", "report")
+    replicate = ("tenant", "replicate", "default", "--to", standby.name)
+    api(cluster, "PUT", "rules/odd", {"raise": "anomaly(body.t)"})
+    assert 'rule "odd"' in cluster.run(*replicate, code=65)
+    api(cluster, "PUT", "rules/odd", {"raise": "anomaly(body.t)", "detector": "range"})
+    cluster.run(*standing)
+    assert "model assignment" in cluster.run(*replicate, code=65)
+    cluster.run(*standing[:-1], "--remove")
+    cluster.replicate("default", standby)
+
+    for command in (standing, setting):
+        assert f"upgrade stamp {standby.name}" in cluster.run(*command, code=65)
+    draft = cluster.run("model", "infer", "--id", "dtmi:acme:Draft;1")
+    assert "after a failover" in cluster.run("model", "put", cluster.scratch("draft.json", draft))
+    eventually("replication continues", lambda: len(api(standby, "GET", "models")["items"]) == 2)
+
+    standby.binary = binary
+    standby.run("cluster", "upgrade", "--force")
+    standby.run("cluster", "upgrade", "--finish")
+    cluster.run(*standing)
+    cluster.run(*setting)
+    eventually("the assignment is replicated", lambda: api(standby, "GET", "model-assignments")["items"])
+
+
 def simulated_fleet(cluster: Stamp, _: Stamp) -> None:
     start(cluster)
     directory = cluster.directory.parent
@@ -199,4 +270,5 @@ def console(cluster: Stamp, _: Stamp) -> None:
 
 
 if __name__ == "__main__":
-    run_scenario([versions, writes, adoption, telemetry, components, simulated_fleet, console], sys.argv[1:])
+    scenarios = [versions, writes, adoption, telemetry, components, markers, released_standby, simulated_fleet, console]
+    run_scenario(scenarios, sys.argv[1:])

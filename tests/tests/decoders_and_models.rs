@@ -54,6 +54,20 @@ fn a_draft_reports_and_a_standing_assignment_follows_devices() {
 }
 
 #[test]
+fn jobs_configurations_and_rules_mark_the_components_of_each_device() {
+    run_script("HOLDFAST_PYTHON", "models.py", "markers");
+}
+
+#[test]
+#[ignore = "part of make soak"]
+fn a_standby_of_the_previous_release_gets_nothing_that_it_cannot_apply() {
+    if std::env::var_os("HOLDFAST_RELEASED_BIN").is_none() {
+        return println!("not tested: HOLDFAST_RELEASED_BIN does not name the binary of the previous release");
+    }
+    run_script("HOLDFAST_PYTHON", "models.py", "released_standby");
+}
+
+#[test]
 fn mismatches_are_counted_and_units_are_shown() {
     run_script("HOLDFAST_PYTHON", "models.py", "telemetry");
 }

@@ -107,6 +107,7 @@ mod slos;
 mod sql;
 mod stale_catalog;
 mod stamps;
+mod standby_level;
 mod telemetry;
 mod tenants;
 mod test_runs;

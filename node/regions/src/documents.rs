@@ -4,11 +4,13 @@ use std::collections::BTreeMap;
 
 use actors::id::TenantId;
 use actors::level::Level;
+use actors::rules::DetectorKind;
 use actors::wire::codec;
 use cluster::audit::mirror::{ChainSegment, SegmentStart};
 use cluster::audit::{AuditChainKind, GENESIS};
 use cluster::catalog::stamps::{StampChange, TenantReplication};
 use cluster::catalog::tenant_documents::{CatalogSnapshot, DocumentChanges, DocumentHashes, DocumentKey};
+use cluster::catalog::DefinitionKind;
 use cluster::replica::LocalCatalog;
 
 use crate::protocol::{CatalogMark, LinkRequest};
@@ -43,6 +45,31 @@ impl StampService {
             "a tenant with its own settings needs feature level {} on stamp {peer} ({reason}); run \
              `holdfast cluster upgrade --finish` there",
             Level::SETTINGS.0
+        )))
+    }
+
+    /// Fails if `peer` could not store or apply one of the tenant's definitions.
+    pub(crate) async fn check_applies_definitions(
+        &self,
+        peer: &str,
+        snapshot: &CatalogSnapshot,
+        tenant: TenantId,
+    ) -> Result<()> {
+        let all = snapshot.definitions.owned_by(tenant);
+        let levels = all.map(|((_, kind, name), it)| (level_of(*kind, &it.text), *kind, name));
+        let Some((needed, kind, name)) = levels.filter(|(level, ..)| *level > Level::STAMPS).max() else {
+            return Ok(());
+        };
+        if kind == DefinitionKind::Settings {
+            return self.check_stores_settings(peer).await;
+        }
+        let Some(reason) = self.lacks_level(peer, needed).await else {
+            return Ok(());
+        };
+        Err(StampError::Conflict(format!(
+            "the tenant's {} {name:?} needs feature level {needed} on stamp {peer} ({reason}); upgrade it, and run \
+             `holdfast cluster upgrade --finish` there",
+            kind.name()
         )))
     }
 
@@ -184,6 +211,14 @@ impl StampService {
             }
             start = SegmentStart::After(next.saturating_sub(1));
         }
+    }
+}
+
+fn level_of(kind: DefinitionKind, text: &str) -> Level {
+    let detector = || DetectorKind::of(&serde_json::from_str(text).ok()?);
+    match kind {
+        DefinitionKind::Rule => detector().map_or(Level::RULES, DetectorKind::level),
+        _ => kind.properties().level,
     }
 }
 

@@ -9,7 +9,6 @@ use actors::level::Level;
 use actors::ports::CallError;
 use actors::time::Timestamp;
 use cluster::catalog::stamps::{ReplicationPhase, TenantReplication, WitnessSetting, WitnessStage};
-use cluster::catalog::DefinitionKind;
 
 use crate::linking::not_linked;
 use crate::protocol::{ClaimVerdict, LinkRequest};
@@ -130,14 +129,7 @@ impl StampService {
         known: Option<&TenantReplication>,
     ) -> Result<TenantReplication> {
         let snapshot = self.cluster.catalog_snapshot();
-        if snapshot
-            .definitions
-            .for_tenant(tenant, DefinitionKind::Settings)
-            .count()
-            > 0
-        {
-            self.check_stores_settings(to).await?;
-        }
+        self.check_applies_definitions(to, &snapshot, tenant).await?;
         if tenant.is_renamed() {
             self.check_places_renamed_tenant(to).await?;
         }

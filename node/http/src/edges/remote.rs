@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use actix_web::{web, HttpResponse};
+use actors::level::Level;
 use node_api::edge_settings::{
     EdgeLogView, EdgeSettingView, EdgeSettingsBody, EdgeSettingsView, ModuleLogBody, LOG_LINES_DEFAULT, LOG_LINES_MAX,
     TRIAL_SECS_DEFAULT,
@@ -122,6 +123,7 @@ pub async fn change_settings(
     let (hub, edge) = (hub(&context)?, context.device(&name)?);
     let change = validate(body.object(&[JSON, MERGE_PATCH])?);
     let change = change.map_err(|detail| HttpProblem::new(ProblemKind::InvalidBody, detail))?;
+    crate::standby_level::require(&context, "a setting of an edge", Level::UNATTENDED_EDGES).await?;
     hub.configure(context.actor(), &edge, change).await?;
     let status = hub.statuses(vec![edge]).await?.pop();
     let view = status.and_then(|it| settings_view(it.settings.as_ref(), it.report.as_ref()));

@@ -122,6 +122,7 @@ async fn put_standing(context: &HttpRequestContext, id: &str, model: &str, filte
         Some(known) => fields["rank"] = known.rank.into(),
         None => {}
     }
+    crate::standby_level::require(context, "a standing assignment", Level::MODEL_ADOPTION).await?;
     let (draft, _) = DefinitionDraft::<StandingAssignment>::parse(id, fields.to_string())?;
     super::unconditional_writer(context).put(draft).await?;
     Ok(())

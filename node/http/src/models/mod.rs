@@ -10,6 +10,7 @@ use std::sync::Arc;
 use actix_web::http::StatusCode;
 use actix_web::{web, HttpResponse};
 use actors::expr::Expr;
+use actors::level::Level;
 use actors::payload::StandingAssignment;
 use actors::rules::RuleSet;
 use cluster::catalog::{
@@ -242,9 +243,16 @@ pub async fn put(
             (StatusCode::CREATED, writer.commit(draft, if_revision).await?)
         }
     };
+    let (enforcement, mut warnings) = (enforcement_of(&context, &id), listed(&checked.warnings));
+    if enforcement == ModelEnforcement::Report {
+        let standby = crate::standby_level::standby_below(&context, Level::MODEL_ADOPTION).await;
+        warnings.extend(standby.map(|standby| {
+            format!("the standby {standby} is not fully upgraded, and may enforce this model after a failover")
+        }));
+    }
     Ok(tagged(&stored).status(status).json(ModelView {
-        warnings: listed(&checked.warnings),
-        ..view(model, &stored.record, enforcement_of(&context, &id))
+        warnings,
+        ..view(model, &stored.record, enforcement)
     }))
 }
 

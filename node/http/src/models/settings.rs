@@ -1,6 +1,7 @@
 //! The endpoint that sets whether a model is enforced.
 
 use actix_web::{web, HttpResponse};
+use actors::level::Level;
 use cluster::catalog::{DefinitionDraft, ModelDocument};
 use node_analytics::models::enforcement::ModelSettings;
 use node_api::models::{ModelEnforcement, ModelSettingsBody, ModelView};
@@ -37,6 +38,7 @@ pub(super) async fn store(
     let writer = super::unconditional_writer(context);
     match enforcement {
         Some(enforcement) => {
+            crate::standby_level::require(context, "the enforcement setting", Level::MODEL_ADOPTION).await?;
             let text = json!(ModelSettingsBody { enforcement }).to_string();
             writer.put(DefinitionDraft::<ModelSettings>::parse(id, text)?.0).await?;
         }
