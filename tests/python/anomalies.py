@@ -63,6 +63,21 @@ def routine(cluster: Stamp, _: Stamp) -> None:
     assert cluster.result("rule", "test", "new")["alarms"] == 3
     assert api(cluster, "POST", "rules/unsaved/test", rule)["alarms"] == 3
 
+    def spike_alarms() -> bool:
+        store(cluster, "freezer", [{"v": 100}])
+        return bool(alarms(cluster, "new"))
+
+    stored = api(cluster, "GET", "rules/new")
+    assert "$generation" not in stored
+    assert api(cluster, "PUT", "rules/new", stored)["updated_at"] == stored["updated_at"]
+    for method, body in (("DELETE", None), ("PUT", rule | {"mode": "off"})):
+        store(cluster, "freezer", [{"v": RANDOM.random()} for _ in range(310)])
+        api(cluster, "PUT", "rules/new", rule | {"about": method})
+        assert spike_alarms(), "an edit keeps the detector"
+        api(cluster, method, "rules/new", body)
+        api(cluster, "PUT", "rules/new", rule)
+        assert not spike_alarms(), "the warm-up starts again"
+
 
 def prediction(cluster: Stamp, _: Stamp) -> None:
     cluster.create()

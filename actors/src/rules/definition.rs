@@ -72,6 +72,8 @@ struct RuleSpec {
     window: Option<RuleWindowSpec>,
     history: Option<serde_json::Value>,
     detector: Option<DetectorKind>,
+    #[serde(rename = "$generation")]
+    generation: Option<u64>,
     #[serde(default, rename = "let")]
     lets: BTreeMap<String, String>,
     raise: Option<String>,
@@ -248,7 +250,8 @@ fn expression(key: &str, text: &str, variables: &BTreeMap<String, Expr>) -> Resu
 impl Rule {
     /// Compiles a rule from its JSON definition. Returns `None` if its mode is `off`.
     pub fn compile(name: &str, revision: u64, text: &str) -> Result<Option<Self>, String> {
-        let spec: RuleSpec = serde_json::from_str(text).map_err(|error| without_position(&error))?;
+        let explain = |error: serde_json::Error| without_position(&error).replace("`$generation`, ", "");
+        let spec: RuleSpec = serde_json::from_str(text).map_err(explain)?;
         let none = BTreeMap::new();
         if spec.lets.len() > LETS_MAX {
             return Err(format!(
@@ -349,6 +352,7 @@ impl Rule {
             message_filter.as_ref(),
             spec.detector,
             spec.history.as_ref(),
+            spec.generation,
         )?;
         for AggregateInput { expr, .. } in aggregates.iter().filter(|input| input.is_detected) {
             if reported_values.iter().all(|(_, known)| known != expr) {
@@ -612,6 +616,7 @@ fn detector_settings(
     filter: Option<&Expr>,
     kind: Option<DetectorKind>,
     history: Option<&serde_json::Value>,
+    generation: Option<u64>,
 ) -> Result<Option<DetectorSettings>, String> {
     match inputs.iter().filter(|input| input.is_detected).count() {
         0 if history.is_some() => return Err("history needs anomaly(), spike_and_dip() or change_point()".to_owned()),
@@ -633,6 +638,7 @@ fn detector_settings(
         .map(|input| &input.expr)
         .chain(filter)
         .map(Expr::to_string)
+        .chain(generation.map(|it| it.to_string()))
         .collect();
     Ok(Some(DetectorSettings {
         inputs: crc32c::crc32c(texts.join("\n").as_bytes()),

@@ -36,7 +36,7 @@ const ROUTINE_FLAG: u32 = 1 << 31;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "(u32, u32)", into = "(u32, u32)")]
 pub struct DetectorSettings {
-    /// A hash of the watched expressions and the message filter.
+    /// A hash of the watched expressions, the message filter and the rule's generation.
     pub inputs: u32,
     pub history: u32,
     pub kind: DetectorKind,

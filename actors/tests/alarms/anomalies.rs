@@ -128,10 +128,21 @@ fn only_an_edit_of_the_watched_values_restarts_the_warm_up() {
     }
 }
 
+#[test]
+fn a_recreated_rule_learns_anew() {
+    for (generation, alarms) in [(1, 1), (2, 0)] {
+        let rule = |generation| json!({ "raise": "anomaly(body.t)", "detector": "routine", "$generation": generation });
+        let mut fixture = RuleFixture::with_rule("odd", rule(1));
+        raised(&mut fixture, (0..400).map(noise));
+        fixture.apply_edit(rule(generation));
+        assert_eq!(raised(&mut fixture, [50.0]).len(), alarms);
+    }
+}
+
 /// Replicas of different versions must compute the same state from the same log.
 #[test]
 fn the_arithmetic_is_stable() {
-    for (detector, checksum) in [("range", 3_496_174_559), ("routine", 3_884_968_519)] {
+    for (detector, checksum) in [("range", 3_496_174_559), ("routine", 4_238_001_528)] {
         let mut fixture = anomaly_rule(detector);
         for index in 0..9_000 {
             fixture.now = Timestamp(START + index * 5 * MIN);

@@ -20,6 +20,8 @@ pub enum DetectorKind {
 impl DetectorKind {
     /// The key in a rule's definition.
     pub const KEY: &'static str = "detector";
+    /// The key that distinguishes a stored `routine` rule from a deleted one of the same name. Users never see it.
+    pub const GENERATION_KEY: &'static str = "$generation";
 
     pub fn name(self) -> &'static str {
         match self {
@@ -79,6 +81,7 @@ impl DetectorKind {
     pub fn fall_back_to_range(text: &mut String) {
         let mut definition: Map<String, Value> = serde_json::from_str(text).unwrap_or_default();
         if definition.remove(Self::KEY).is_some() {
+            definition.remove(Self::GENERATION_KEY);
             if Self::Range.history(definition.get("history")).is_err() {
                 definition.remove("history");
             }

@@ -116,7 +116,7 @@ impl RoutineDetector {
     }
 
     fn advance_clock(&mut self, times: ReadingTimes) {
-        let hours = self.clock.advance(times);
+        let hours = self.clock.advance(times, self.count);
         if hours > 0 {
             self.epoch_hours = self.epoch_hours.saturating_add(hours.min(PAUSE_HOURS_MAX));
             let slow = self.slow.iter_mut().map(|slow| &mut slow.average.range);

@@ -253,6 +253,43 @@ fn rare_failures_always_alarm_and_a_routine_does_not_with_any_clock() {
 }
 
 #[test]
+fn rare_failures_in_backlogs_without_times_always_alarm() {
+    let clocks: [SimulatedClock; 2] = [
+        |now| (None, START_SECS + (now - START_SECS + 1).next_multiple_of(36 * DAY)),
+        |now| match now - START_SECS {
+            ..DAY => (None, now),
+            _ => (None, now.max(START_SECS + 100 * DAY)),
+        },
+    ];
+    for (index, clock) in clocks.into_iter().enumerate() {
+        let mut sensor = SimulatedSensor {
+            clock,
+            ..SimulatedSensor::new(5 * MINUTE)
+        };
+        // Nothing tells the interval of a device's first backlog.
+        sensor.run(36 * DAY, |now| DEFROST.level(now));
+        for failure in 0..8 {
+            let case = format!("clock {index}, failure {failure}");
+            assert_eq!(
+                sensor.run(10 * DAY + 18 * HOUR, |now| DEFROST.level(now)),
+                [0; 0],
+                "{case}"
+            );
+            assert_eq!(sensor.run(6 * HOUR, |_| 2.0).len(), 1, "{case}");
+        }
+    }
+}
+
+#[test]
+fn a_weekly_routine_is_learned_from_weekly_backlogs_without_times() {
+    let mut sensor = SimulatedSensor::new(5 * MINUTE);
+    sensor.clock = |now| (None, now.next_multiple_of(7 * DAY));
+    let level = |now| f64::from((2 * DAY..2 * DAY + HOUR).contains(&(now % (7 * DAY))));
+    sensor.run(21 * DAY, level);
+    assert_eq!(sensor.run(70 * DAY, level), [0; 0]);
+}
+
+#[test]
 fn a_weekly_routine_is_normal_until_it_stops() {
     let weekly = RoutineScenario {
         period_secs: 7 * DAY,
@@ -344,7 +381,8 @@ fn a_definition_has_the_kind_that_it_names_or_range() {
 
 #[test]
 fn an_earlier_edge_gets_a_definition_that_it_can_read() {
-    let mut text = json!({ "raise": "anomaly(body.t)", "detector": "routine", "history": 200_000 }).to_string();
+    let rule = json!({ "raise": "anomaly(body.t)", "detector": "routine", "history": 200_000, "$generation": 7 });
+    let mut text = rule.to_string();
     DetectorKind::fall_back_to_range(&mut text);
     assert_eq!(text, r#"{"raise":"anomaly(body.t)"}"#);
 }

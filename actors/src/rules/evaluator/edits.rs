@@ -46,7 +46,7 @@ impl<'a> RuleEvaluator<'a> {
             .track(&rule.name)
             .and_then(|track| Some(track.detectors.as_ref()?.settings));
         if learned.is_some() && learned != rule.detection {
-            self.detach_rule(&rule.name, "the rule was edited, and watches other values");
+            self.detach_rule(&rule.name, "the rule was recreated, or watches other values");
             return self.refresh_applicable_rules();
         }
         if old.revision >= rule.revision || is_group(&self.key.device) {
