@@ -108,6 +108,7 @@ impl Schedule {
             write_interval_ms: one_of(rng, [500, 1_000, message_interval_ms]),
             writers: one_of(rng, [1, 1, nodes as usize]),
             anomaly_rule: true,
+            routine_detector: message_interval_ms != 1_000,
             no_request_fails: false,
         };
         let mut faults = draw_faults(rng, &cluster);

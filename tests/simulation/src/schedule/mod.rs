@@ -80,6 +80,9 @@ pub struct LoadSettings {
     /// Optional, because one more rule changes the timing that a saved schedule reproduces.
     #[serde(default)]
     pub anomaly_rule: bool,
+    /// Whether that rule has the `routine` detector instead of `range`.
+    #[serde(default)]
+    pub routine_detector: bool,
     /// Whether every read and write of a twin must succeed, as during planned maintenance.
     #[serde(default)]
     pub no_request_fails: bool,

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use actors::id::{DeviceKey, TenantId};
-use actors::rules::{DetectorInput, DeviceRuleState};
+use actors::rules::{DetectorInput, DetectorKind, DeviceRuleState};
 use actors::time::Timestamp;
 use chaos::check::AlarmEvidence;
 use cluster::api::{AlarmEntry, AlarmQuery, TelemetryRow};
@@ -44,12 +44,12 @@ pub async fn create_threshold_rule(world: &World) -> Result<(), Violation> {
     put(world, THRESHOLD_RULE.into(), rule).await?;
     if world.schedule.load.anomaly_rule {
         // It learns from every message, but raises no alarm.
-        put(
-            world,
-            ANOMALY_RULE.into(),
-            json!({ "raise": "change_point(body.temperature) < 0" }),
-        )
-        .await?;
+        let mut rule = json!({ "raise": "change_point(body.temperature) < 0" });
+        if world.schedule.load.routine_detector {
+            // The shortest history, so that a run reaches the end of the warm-up and of epochs.
+            (rule["detector"], rule["history"]) = (json!("routine"), json!(100));
+        }
+        put(world, ANOMALY_RULE.into(), rule).await?;
     }
     await_installation().await;
     Ok(())
@@ -136,20 +136,21 @@ async fn audit_detector(world: &World, key: &DeviceKey, stored: &[TelemetryRow])
     let actual = state.rules.as_deref().and_then(detectors);
     let settings = actual.as_ref().map(|it| it.settings).unwrap_or_default();
     let mut expected = DeviceRuleState::default();
-    for value in stored
-        .iter()
-        .filter_map(|row| serde_json::from_slice::<Value>(&row.telemetry.body).ok()?["temperature"].as_f64())
-    {
-        // The rule has the `range` detector, which uses no time.
-        expected.update_detectors(
-            &DetectorInput {
-                rule: ANOMALY_RULE.into(),
-                settings,
-                values: [Some(value), None, None, None],
-                taken_at: None,
-            },
-            actors::time::Timestamp(0),
-        );
+    for row in stored {
+        let body: Value = serde_json::from_slice(&row.telemetry.body).unwrap_or_default();
+        let Some(value) = body["temperature"].as_f64() else {
+            continue;
+        };
+        let input = DetectorInput {
+            rule: ANOMALY_RULE.into(),
+            settings,
+            values: [Some(value), None, None, None],
+            taken_at: row.telemetry.device_time,
+        };
+        expected.update_detectors(&input, row.enqueued_at);
+    }
+    if settings.kind == DetectorKind::Routine {
+        coverage::count("checked: the state of a routine detector follows from the messages");
     }
     if actual == detectors(&expected) {
         Ok(())
