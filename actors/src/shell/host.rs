@@ -21,6 +21,9 @@ use crate::device::Command;
 use crate::id::{DeviceKey, TenantId};
 use crate::ports::{DeviceStateSource, EventJournal, ReplyTo, Ticket};
 
+/// The tenant of the one key in each shard that SLOs probe. It cannot exist, because the ids of tenants begin at 1.
+pub const PROBE_TENANT: TenantId = TenantId(0);
+
 /// Uses fixed hash keys, so the iteration order is the same in every run. Entries are boxed because the set has up to
 /// twice as many slots as devices.
 #[allow(clippy::disallowed_types)]
@@ -92,6 +95,8 @@ pub struct ShardHost {
     active_soft_max: usize,
     admission: ShardAdmission,
     active: ActiveSet,
+    /// Not a device, so it does not count as active.
+    probed: Option<DeviceKey>,
     idle: IdleOrder,
     /// Devices that were not registered when they were activated.
     unregistered: VecDeque<Rc<DeviceSlot>>,
@@ -142,6 +147,7 @@ impl ShardHost {
             active_soft_max: parts.limits.active_max,
             limits: parts.limits,
             active: ActiveSet::default(),
+            probed: None,
             idle: IdleOrder::default(),
             unregistered: VecDeque::new(),
             recovering: BTreeMap::new(),
@@ -221,8 +227,9 @@ impl ShardHost {
     }
 
     pub fn counts(&self) -> HostCounts {
+        let is_probed = self.probed.as_ref().is_some_and(|key| self.active.contains(key));
         HostCounts {
-            active: self.active.len(),
+            active: self.active.len() - usize::from(is_probed),
             recovering: self.recovering.len(),
             outstanding: self.admission.outstanding(),
             panics: self.counts.panics + self.shared.panicked.borrow().len() as u64,
@@ -281,6 +288,9 @@ impl ShardHost {
             &self.spawn,
         );
         self.counts.activations += 1;
+        if key.tenant == PROBE_TENANT {
+            self.probed = Some(key.clone());
+        }
         self.idle.insert(Rc::clone(&slot));
         if is_unregistered {
             self.unregistered.push_back(Rc::clone(&slot));

@@ -19,7 +19,7 @@ pub mod testing;
 mod tests;
 
 pub use device_actor::{Decide, DeviceActorEnv};
-pub use host::{HostCounts, HostLimits, HostParts, ShardHost};
+pub use host::{HostCounts, HostLimits, HostParts, ShardHost, PROBE_TENANT};
 pub use live_policy::LivePolicy;
 pub use run_on::run_on;
 pub use spawn::{local_set_spawner, DeviceSpawner, DeviceTask};

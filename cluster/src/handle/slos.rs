@@ -8,7 +8,7 @@ use actors::id::{DeviceKey, TenantId};
 use actors::ports::CallError;
 
 use super::Cluster;
-use crate::slo::SloIndicator;
+use crate::slo::{is_probe_source, SliCounters, SloIndicator, RECOVERY_PERIOD};
 
 /// Includes the retries during a change of the leader.
 const PROBE_DEADLINE: Duration = Duration::from_secs(2);
@@ -16,6 +16,12 @@ const PROBE_DEADLINE: Duration = Duration::from_secs(2);
 impl Cluster {
     pub fn has_ingest_slo(&self) -> bool {
         *self.meters().probes.has_ingest_slo.borrow()
+    }
+
+    /// Whether the tenant's devices may be returning from a disruption, and an SLO needs to know how late they are. A
+    /// node that has just started learns of the outage only at the next evaluation.
+    pub fn may_have_backlogs(&self, slis: &SliCounters) -> bool {
+        slis.ingest_threshold().is_some() && (slis.disruption().is_some() || self.meters().uptime() <= RECOVERY_PERIOD)
     }
 
     /// Sends telemetry along the write path to one of [`crate::slo::ProbeState::targets`]. The shard's leader admits
@@ -43,7 +49,7 @@ impl Cluster {
     /// Counts a client that this node has turned away through no fault of its own. Without `tenant`, it can be
     /// attributed only if the cluster has a single tenant.
     pub fn count_turned_away(&self, tenant: Option<TenantId>, peer: SocketAddr) {
-        if !self.has_ingest_slo() || tenant.is_none() && self.meters().probes.is_source(peer) {
+        if !self.has_ingest_slo() || tenant.is_none() && is_probe_source(peer) {
             return;
         }
         let only_tenant = || {

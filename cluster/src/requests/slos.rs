@@ -1,6 +1,6 @@
 //! Requests of the SLO evaluator. All require [`actors::level::Level::SLO_PROBES`].
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use actors::id::{ShardId, TenantId};
@@ -32,6 +32,8 @@ pub struct NodeProbeSample {
     pub recovery: BTreeMap<TenantId, BTreeMap<(String, Timestamp), RecoveryCounts>>,
     /// Of the tenants with an `ingest` SLO.
     pub listeners: BTreeMap<TenantId, ListenerSet>,
+    /// The tenants that have device connections.
+    pub connected: BTreeSet<TenantId>,
 }
 
 impl NodeRequest for SampleProbes {
@@ -47,7 +49,10 @@ impl NodeRequest for SampleProbes {
         let recovery = recovery.map(|(tenant, meter)| (tenant, meter.slis.sample_recovery()));
         let counted = meters.all().into_iter();
         let counted = counted.filter(|(_, meter)| meter.slis.is_counting(SloIndicator::Ingest));
+        let connected = meters.all().into_iter();
+        let connected = connected.filter(|(_, meter)| meter.used().connections > 0);
         Ok(NodeProbeSample {
+            connected: connected.map(|(tenant, _)| tenant).collect(),
             listeners: counted.map(|(tenant, it)| (tenant, it.slis.listeners.used())).collect(),
             recovery: recovery.filter(|(_, counts)| !counts.is_empty()).collect(),
             downtime: meters.probes.downtime(Instant::now(), self.since_evaluation),

@@ -3,10 +3,11 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicU64, AtomicU8};
+use std::sync::atomic::{AtomicU16, AtomicU64, AtomicU8};
 use std::sync::{Mutex, MutexGuard, PoisonError, RwLock};
 use std::time::Duration;
 
+use actors::level::Level;
 use actors::time::Timestamp;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -105,6 +106,9 @@ struct SliCounter {
 pub struct SliCounters {
     /// One bit for each indicator that has an SLO.
     indicators: AtomicU8,
+    /// The shortest threshold of the `ingest` SLOs, or 0.
+    ingest_threshold_us: AtomicU64,
+    standby_level: AtomicU16,
     counters: RwLock<Vec<SliCounter>>,
     gauges: Mutex<TenantGauges>,
     disruption: Mutex<Option<Disruption>>,
@@ -116,6 +120,22 @@ impl SliCounters {
     #[inline]
     pub fn is_counting(&self, indicator: SloIndicator) -> bool {
         self.indicators.load(Relaxed) & 1 << indicator as u8 != 0
+    }
+
+    /// The shortest threshold of the tenant's `ingest` SLOs.
+    #[inline]
+    pub fn ingest_threshold(&self) -> Option<Duration> {
+        let micros = self.ingest_threshold_us.load(Relaxed);
+        (micros > 0).then_some(Duration::from_micros(micros))
+    }
+
+    /// The feature level of the other stamp of a replicated tenant. It is the first level while that is unknown.
+    pub fn standby_level(&self) -> Level {
+        Level(self.standby_level.load(Relaxed))
+    }
+
+    pub fn set_standby_level(&self, level: Level) {
+        self.standby_level.store(level.0, Relaxed);
     }
 
     /// Counts events that succeeded after `latency`, or that failed if it is `None`.
@@ -223,6 +243,9 @@ impl SliCounters {
                 });
             }
         }
+        let ingest = objectives.values().filter(|it| it.indicator == SloIndicator::Ingest);
+        let shortest = ingest.filter_map(|it| it.threshold).min().unwrap_or_default();
+        self.ingest_threshold_us.store(shortest.as_micros() as u64, Relaxed);
         self.indicators.store(
             counters
                 .iter()

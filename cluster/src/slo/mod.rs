@@ -1,6 +1,7 @@
 //! Service level objectives: their definition, the counters on each node, and the stored history (`docs/adr/0105`).
 //! `node/slo` evaluates them.
 
+mod backlog;
 mod counters;
 mod definition;
 mod freeze;
@@ -10,12 +11,13 @@ mod measurements;
 mod probes;
 mod status;
 
+pub use backlog::{DeviceBacklog, BACKLOG_PAUSE_MAX, BACKLOG_TIME_MAX};
 pub use counters::{Disruption, EventCounts, RecoveryCounts, SliCounters, SliSample, TenantGauges, RECOVERY_PERIOD};
 pub use definition::{BudgetingMethod, Objective, SloIndicator, SloKeyError};
 pub use freeze::LastFreeze;
 pub use listener_use::{ListenerSet, ListenerUse};
 pub use measurements::{slo_of_history, EarlierMeasurement};
-pub use probes::{ProbeState, ProbeSubject, PROBE_DEVICE};
+pub use probes::{add_probe_source, is_probe_source, ProbeState, ProbeSubject, PROBE_DEVICE};
 pub use status::{BurnLevel, BurnRule, SloStatus};
 
 /// Stores the history of all SLOs. Unlike the catalog, a shard is replicated to standbys entry by entry.

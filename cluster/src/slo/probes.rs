@@ -5,19 +5,37 @@ use std::net::SocketAddr;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use actors::id::{DeviceId, DeviceKey, ShardId, ShardMap, TenantId};
+use actors::id::{DeviceId, DeviceKey, ShardId, ShardMap};
+use actors::shell::PROBE_TENANT;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 /// The device id of the listener probe. From any other address, it is an ordinary id.
 pub const PROBE_DEVICE: &str = "holdfast-probe";
-/// The ids of tenants begin at 1.
-const NO_TENANT: TenantId = TenantId(0);
 /// A listener may accept a connection after the probe has given up, so earlier addresses are kept.
 const SOURCES_MAX: usize = 8;
 /// Changes of the result that are kept for each subject.
 const CHANGES_MAX: usize = 64;
+
+/// Like the metrics that must omit the probe, its addresses belong to the process.
+static SOURCES: Mutex<VecDeque<SocketAddr>> = Mutex::new(VecDeque::new());
+
+/// Announces the address from which the listener probe is about to connect.
+pub fn add_probe_source(source: SocketAddr) {
+    let mut sources = SOURCES.lock().unwrap_or_else(PoisonError::into_inner);
+    sources.truncate(SOURCES_MAX - 1);
+    sources.push_front(source);
+}
+
+pub fn is_probe_source(peer: SocketAddr) -> bool {
+    let is_peer = |it: &SocketAddr| it.port() == peer.port() && it.ip().to_canonical() == peer.ip().to_canonical();
+    SOURCES
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner)
+        .iter()
+        .any(is_peer)
+}
 
 /// The order of variants is part of the protocol between nodes.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -41,7 +59,6 @@ pub struct ProbeState {
 struct ProbeObservations {
     /// When the failing share of each subject changed, oldest first.
     changes: BTreeMap<ProbeSubject, VecDeque<(Instant, f64)>>,
-    sources: VecDeque<SocketAddr>,
     failing_shards: BTreeSet<ShardId>,
     targets: Vec<(ShardId, DeviceKey)>,
 }
@@ -79,18 +96,6 @@ impl ProbeState {
         changes.map(|(subject, it)| (subject.clone(), total(it))).collect()
     }
 
-    /// Announces the address from which the listener probe is about to connect.
-    pub fn add_source(&self, source: SocketAddr) {
-        let sources = &mut self.lock().sources;
-        sources.truncate(SOURCES_MAX - 1);
-        sources.push_front(source);
-    }
-
-    pub fn is_source(&self, peer: SocketAddr) -> bool {
-        let is_peer = |it: &SocketAddr| it.port() == peer.port() && it.ip().to_canonical() == peer.ip().to_canonical();
-        self.lock().sources.iter().any(is_peer)
-    }
-
     pub fn set_failing_shards(&self, shards: BTreeSet<ShardId>) {
         self.lock().failing_shards = shards;
     }
@@ -102,7 +107,7 @@ impl ProbeState {
             let mut keys = BTreeMap::new();
             for number in 0_u64.. {
                 let device = DeviceId::parse(&format!("{PROBE_DEVICE}-{number}")).expect("a valid id");
-                let key = DeviceKey::new(NO_TENANT, device);
+                let key = DeviceKey::new(PROBE_TENANT, device);
                 keys.entry(map.shard_of(&key)).or_insert(key);
                 if keys.len() == map.shards().len() {
                     break;

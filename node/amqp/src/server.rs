@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use actix_rt::Arbiter;
 use cluster::quota::{Resource, SlotPool};
+use cluster::slo::is_probe_source;
 use cluster::task_panics::report_panic;
 use futures::TryFutureExt as _;
 use node_auth::consumer_auth::ConsumerAuthenticator;
@@ -189,9 +190,10 @@ async fn serve_with_metrics<S: AsyncRead + AsyncWrite + Unpin>(
 ) {
     let peer = peer_info.peer;
     let gauge = metrics::gauge!(names::AMQP_CONNECTIONS);
-    gauge.increment(1.0);
+    let connections = f64::from(!is_probe_source(peer.socket()));
+    gauge.increment(connections);
     let result = serve(shared, stream, peer_info).await;
-    gauge.decrement(1.0);
+    gauge.decrement(connections);
     if let Err(error) = result {
         super::rejections::connection_failed(peer, &error);
         tracing::info!(%peer, %error, "AMQP connection closed");

@@ -58,6 +58,7 @@ pub struct HttpAppState {
     /// Sign-in links for the console.
     pub links: SignInLinks,
     pub rate_limiter: crate::rate_limit::RouteRateLimiter,
+    pub backlogs: crate::ingest_backlog::HttpBacklogs,
     pub enrollment_counts: crate::enrollment_quota::EnrollmentCounts,
     /// Start times of health issues.
     pub since: HealthIssueTracker,

@@ -106,6 +106,13 @@ async fn record(
             count,
         );
     }
+    let answer = result.as_ref().map(|reply| &reply.answer);
+    if let (Ok(CommandResponse::Telemetry { seq, .. }), Some(services)) = (answer, &context.app.config.data_services) {
+        context
+            .app
+            .backlogs
+            .push(&services.cluster, &meter, (device, *seq), started);
+    }
     result
 }
 

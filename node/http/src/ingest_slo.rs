@@ -2,12 +2,15 @@
 //! (`docs/adr/0148`).
 
 use actix_web::dev::ServiceRequest;
-use actix_web::{web, HttpResponse};
+use actix_web::{web, HttpMessage as _, HttpResponse};
 use actors::id::TenantId;
-use cluster::slo::PROBE_DEVICE;
+use cluster::slo::{is_probe_source, PROBE_DEVICE};
 use cluster::Cluster;
 
 use crate::context::HttpAppState;
+
+/// Marks a request that the metrics omit.
+pub struct ProbeRequest;
 
 /// `tenant` is called only if the request counts.
 pub fn count_turned_away(request: &ServiceRequest, tenant: impl FnOnce() -> Option<TenantId>) {
@@ -19,7 +22,8 @@ pub fn count_turned_away(request: &ServiceRequest, tenant: impl FnOnce() -> Opti
 /// `None` unless the request is from the probe.
 pub async fn answer_probe(request: &ServiceRequest) -> Option<HttpResponse> {
     let (cluster, _) = telemetry_target(request).filter(|(_, device)| *device == PROBE_DEVICE)?;
-    cluster.meters().probes.is_source(request.peer_addr()?).then_some(())?;
+    is_probe_source(request.peer_addr()?).then_some(())?;
+    request.extensions_mut().insert(ProbeRequest);
     Some(
         if cluster.freshness().serves_devices() && cluster.accept_probe().await {
             HttpResponse::Created().finish()

@@ -60,6 +60,7 @@ mod health_tracker;
 mod iceberg;
 mod individual_enrollments;
 mod ingest;
+mod ingest_backlog;
 mod ingest_slo;
 mod jobs;
 mod large_body;

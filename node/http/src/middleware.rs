@@ -72,7 +72,13 @@ pub async fn request_middleware(
                 crate::device_trace::requests::record_response(&response, &route, started.elapsed());
             }
             crate::slos::count_request(&response, &route, started.elapsed());
-            record_metrics(method.as_str(), route, response.status().as_u16(), started);
+            if !response
+                .request()
+                .extensions()
+                .contains::<crate::ingest_slo::ProbeRequest>()
+            {
+                record_metrics(method.as_str(), route, response.status().as_u16(), started);
+            }
             crate::models::findings::add_warning_headers(&mut response);
             set_trace_headers(response.headers_mut(), &id, &trace);
             Ok(response.map_body(|_, body| TrackedResponseBody::new(body, served)))

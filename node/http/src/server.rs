@@ -68,6 +68,7 @@ pub fn serve(
         metrics,
         links: SignInLinks::default(),
         rate_limiter: Default::default(),
+        backlogs: Default::default(),
         enrollment_counts: Default::default(),
         unpublished_files: node_settings::UnpublishedFileTracker::default(),
         import_near_quota: tokio::sync::Mutex::default(),

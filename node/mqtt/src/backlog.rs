@@ -1,28 +1,26 @@
-//! Estimates how long messages have waited on a device that a disruption had cut off (`docs/adr/0148`).
-//!
-//! Such a device sends its backlog as soon as it has reconnected. The messages were due at even intervals between its
-//! last stored message and the first one that is on time again.
+//! Collects the backlogs that a device, and the children of a gateway device, send after a reconnect
+//! (`docs/adr/0148`).
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use actors::device::{Command, CommandResponse};
 use actors::id::DeviceKey;
 use actors::ports::{CallResult, ReplyTo};
-use cluster::slo::{SliCounters, SloIndicator, RECOVERY_PERIOD};
+use cluster::slo::{DeviceBacklog, SliCounters, BACKLOG_TIME_MAX, RECOVERY_PERIOD};
 
+use super::child_requests::TargetChild;
 use super::shared::GatewayContext;
 
-/// A message that arrives this long after the connection opened is taken to be on time.
-const BACKLOG_SECS_MAX: f32 = 3.0;
-/// A longer pause after the previous response ends the backlog. A device may subscribe before its first message.
-const PAUSE_SECS_MAX: f32 = 0.25;
-const FIRST_PAUSE_SECS_MAX: f32 = 1.0;
-/// The uncertainty of the times of a disruption.
-const TOLERANCE_SECS: f32 = 1.0;
-const MESSAGES_MAX: usize = 4_096;
+/// A device may subscribe before the first message of its backlog.
+const FIRST_PAUSE_MAX: Duration = Duration::from_secs(1);
+/// A gateway device with a full window sends the next message this soon after a response.
+const WINDOW_PAUSE_MAX: Duration = Duration::from_millis(50);
 const REFUSED_DEVICES_MAX: usize = 16_384;
+/// Of one connection.
+const DEVICES_MAX: usize = 4_096;
+const PENDING_MAX: usize = 65_536;
 
 /// When each device was first turned away. That dates the backlog of a device without a stored message.
 #[derive(Default)]
@@ -47,131 +45,127 @@ impl RefusedDevices {
     }
 }
 
-pub(super) struct DeviceBacklog {
+pub(super) struct ConnectionBacklog {
     connected_at: Instant,
-    was_refused: bool,
-    /// The age of the device's last stored message when the connection opened.
-    silent_secs: Arc<OnceLock<f32>>,
-    messages: Vec<BacklogMessage>,
+    refused_at: Option<Instant>,
+    /// A device whose first message is later has no backlog.
+    starts_until: Instant,
+    /// `None` once the backlog is counted.
+    devices: HashMap<TargetChild, Option<ReturningDevice>>,
+    uncounted: usize,
+    /// The in-flight messages of `devices`, by their number.
+    pending: VecDeque<(u64, TargetChild)>,
 }
 
-/// Times are in seconds since the connection opened.
-#[derive(Clone, Copy)]
-struct BacklogMessage {
-    arrived: f32,
-    latency: f32,
-    is_repeated: bool,
+struct ReturningDevice {
+    backlog: DeviceBacklog,
+    /// The age of its last stored message at the origin of the backlog.
+    silence: Arc<OnceLock<Duration>>,
 }
 
-impl DeviceBacklog {
-    /// `None` unless the device may be returning from a disruption. Call it before the first publish is submitted.
+impl ConnectionBacklog {
+    /// `None` unless the device may be returning from a disruption.
     pub(super) fn start(shared: &GatewayContext, key: &DeviceKey, slis: &SliCounters) -> Option<Box<Self>> {
-        let devices = &*shared.devices;
-        let cluster = devices
-            .ingest_slos()
-            .filter(|_| slis.is_counting(SloIndicator::Ingest))?;
-        // A node that has just started learns of the outage only at the next evaluation.
-        if slis.disruption().is_none() && cluster.meters().uptime() > RECOVERY_PERIOD {
-            return None;
-        }
-        let (silent_secs, now) = (Arc::new(OnceLock::new()), cluster.clock().now());
-        let (result, refused_at) = (silent_secs.clone(), shared.refused.remove(key));
-        let reply = ReplyTo::new(move |read: CallResult| {
-            if let Ok(CommandResponse::Device(view)) = read.map(|reply| reply.answer) {
-                let silence = view
-                    .last_telemetry_at
-                    .map(|at| Duration::from_millis(now.0.saturating_sub(at.0)));
-                if let Some(silence) = silence.or(refused_at.map(|at| at.elapsed())) {
-                    result.get_or_init(|| silence.as_secs_f32());
-                }
-            }
-        });
-        devices.submit(key.clone(), Command::ReadDevice, reply);
+        shared.devices.ingest_slos().filter(|it| it.may_have_backlogs(slis))?;
+        let connected_at = Instant::now();
         Some(Box::new(Self {
-            connected_at: Instant::now(),
-            was_refused: refused_at.is_some(),
-            silent_secs,
-            messages: Vec::new(),
+            connected_at,
+            refused_at: shared.refused.remove(key),
+            starts_until: connected_at + FIRST_PAUSE_MAX,
+            devices: HashMap::new(),
+            uncounted: 0,
+            pending: VecDeque::new(),
         }))
     }
 
-    pub(super) fn is_arriving(&self) -> bool {
-        self.connected_at.elapsed().as_secs_f32() <= BACKLOG_SECS_MAX
+    pub(super) fn is_arriving(&self, now: Instant) -> bool {
+        now <= self.connected_at + BACKLOG_TIME_MAX
     }
 
-    /// Adds a stored message. Returns whether the backlog is complete.
-    pub(super) fn push(&mut self, now: Instant, latency: Duration, is_repeated: bool) -> bool {
-        let latency = latency.as_secs_f32();
-        let arrived = now.saturating_duration_since(self.connected_at).as_secs_f32() - latency;
-        self.messages.push(BacklogMessage {
-            arrived,
-            latency,
-            is_repeated,
-        });
-        arrived > BACKLOG_SECS_MAX || self.messages.len() == MESSAGES_MAX
+    pub(super) fn is_finished(&self, now: Instant) -> bool {
+        self.uncounted == 0 && now > self.starts_until
     }
 
-    pub(super) fn count(&self, slis: &SliCounters) {
-        // A device that wakes up to send several messages looks like one with a backlog.
-        let disruption = slis.disruption().filter(|it| it.is_general || self.was_refused);
-        let (Some(silent_secs), Some(disruption)) = (self.silent_secs.get(), disruption) else {
-            return;
-        };
-        let end = self.connected_at.elapsed().as_secs_f32() - disruption.noted_at.elapsed().as_secs_f32();
-        let disruption = (end - disruption.length.as_secs_f32(), end);
-        for (message, waited) in self
-            .messages
-            .iter()
-            .zip(waits(&self.messages, -silent_secs, disruption))
-        {
-            slis.record_delayed(
-                Duration::from_secs_f32(message.latency),
-                Duration::from_secs_f32(waited),
-            );
+    /// Call it before the message is submitted.
+    pub(super) fn on_publish(
+        &mut self,
+        shared: &GatewayContext,
+        (own, device): (&DeviceKey, &TargetChild),
+        number: u64,
+        arrived: Instant,
+    ) {
+        if arrived <= self.starts_until && self.devices.len() < DEVICES_MAX && !self.devices.contains_key(device) {
+            let key = DeviceKey::new(own.tenant, device.as_ref().unwrap_or(&own.device).clone());
+            let returning = ReturningDevice {
+                backlog: DeviceBacklog::new(arrived),
+                silence: read_silence(shared, key, arrived),
+            };
+            self.devices.insert(device.clone(), Some(returning));
+            self.uncounted += 1;
+        }
+        if matches!(self.devices.get(device), Some(Some(_))) && self.pending.len() < PENDING_MAX {
+            self.pending.push_back((number, device.clone()));
         }
     }
-}
 
-/// How long each of the leading messages has waited. Empty if the disruption does not explain the device's silence.
-fn waits(messages: &[BacklogMessage], last_stored: f32, (start, end): (f32, f32)) -> Vec<f32> {
-    let new = messages.iter().filter(|it| !it.is_repeated).count().max(1);
-    let interval = (messages.last().map_or(0.0, |it| it.arrived) - last_stored) / new as f32;
-    if last_stored + interval < start - TOLERANCE_SECS || last_stored > end + TOLERANCE_SECS {
-        return Vec::new();
-    }
-    let (mut due, mut expected_by) = (last_stored, FIRST_PAUSE_SECS_MAX);
-    let wait = |message: &BacklogMessage| {
-        let is_backlog = message.arrived <= expected_by;
-        expected_by = message.arrived + message.latency + PAUSE_SECS_MAX;
-        due += if message.is_repeated { 0.0 } else { interval };
-        is_backlog.then_some((message.arrived - due).max(0.0))
-    };
-    messages.iter().map_while(wait).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn check(arrivals: &[f32], last_stored: f32, disruption: (f32, f32), expected: &[f32]) {
-        let message = |arrived: &f32| BacklogMessage {
-            arrived: *arrived,
-            latency: 0.0,
-            is_repeated: false,
+    pub(super) fn on_stored(
+        &mut self,
+        slis: &SliCounters,
+        (number, is_repeated): (u64, bool),
+        (now, latency): (Instant, Duration),
+    ) {
+        if now <= self.starts_until + latency && self.is_arriving(now) {
+            self.starts_until = self.starts_until.max(now + WINDOW_PAUSE_MAX);
+        }
+        // Earlier messages that are still listed were rejected.
+        let finished = self.pending.partition_point(|it| it.0 <= number);
+        let stored = self.pending.drain(..finished).next_back().filter(|it| it.0 == number);
+        let Some(entry) = stored.and_then(|(_, device)| self.devices.get_mut(&device)) else {
+            return;
         };
-        let messages: Vec<_> = arrivals.iter().map(message).collect();
-        assert_eq!(waits(&messages, last_stored, disruption), expected);
+        if let Some(device) = entry {
+            device.backlog.push(now, latency, is_repeated);
+        }
+        let Some(device) = entry.take_if(|it| it.backlog.is_complete()) else {
+            return;
+        };
+        self.uncounted -= 1;
+        let is_affected = self.refused_at.is_some() || slis.disruption().is_some_and(|it| it.is_general);
+        let silence = device.silence.get().copied().or(self.refused_for(&device));
+        if let Some(silence) = silence.filter(|_| is_affected) {
+            device.backlog.count(slis, silence);
+        }
     }
 
-    #[test]
-    fn only_messages_that_a_disruption_held_up_have_waited() {
-        let every_four_secs = [0.0, 0.0, 0.0, 3.0];
-        check(&every_four_secs, -13.0, (-11.0, -2.0), &[9.0, 5.0, 1.0]);
-        // It was offline before the disruption, or has sent since.
-        check(&every_four_secs, -13.0, (-4.0, -2.0), &[]);
-        check(&every_four_secs, -13.0, (-60.0, -30.0), &[]);
-        // It has no backlog, or only wakes up to send one message.
-        check(&[2.0, 4.0], -13.0, (-11.0, -2.0), &[]);
-        check(&[0.0], -13.0, (-11.0, -2.0), &[0.0]);
+    /// A device that leaves after its first messages may have slept. It has waited only since it was turned away.
+    pub(super) fn on_close(&self, slis: &SliCounters) {
+        for device in self.devices.values().flatten() {
+            if let Some(refused_for) = self.refused_for(device) {
+                let silence = device.silence.get().map_or(refused_for, |it| refused_for.min(*it));
+                device.backlog.count(slis, silence);
+            }
+        }
     }
+
+    fn refused_for(&self, device: &ReturningDevice) -> Option<Duration> {
+        Some(device.backlog.origin().saturating_duration_since(self.refused_at?))
+    }
+}
+
+/// Reads how old the device's last stored message was when the next one arrived.
+fn read_silence(shared: &GatewayContext, key: DeviceKey, arrived: Instant) -> Arc<OnceLock<Duration>> {
+    let silence = Arc::new(OnceLock::new());
+    let Some(cluster) = shared.devices.ingest_slos() else {
+        return silence;
+    };
+    let (result, now, held) = (silence.clone(), cluster.clock().now(), arrived.elapsed());
+    let reply = ReplyTo::new(move |read: CallResult| {
+        if let Ok(CommandResponse::Device(view)) = read.map(|reply| reply.answer) {
+            if let Some(at) = view.last_telemetry_at {
+                result.get_or_init(|| Duration::from_millis(now.0.saturating_sub(at.0)).saturating_sub(held));
+            }
+        }
+    });
+    shared.devices.submit(key, Command::ReadDevice, reply);
+    silence
 }

@@ -111,7 +111,7 @@ pub struct MqttConnection<S> {
     pub(super) announce_at: Option<Instant>,
     pub(super) alarm: ConnectionTimer,
     /// Set during the first messages of a device that may be returning from a disruption.
-    pub(super) backlog: Option<Box<super::backlog::DeviceBacklog>>,
+    pub(super) backlog: Option<Box<super::backlog::ConnectionBacklog>>,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
@@ -123,7 +123,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         };
         let keep_alive = u64::from(admitted.keep_alive_secs);
         Self {
-            backlog: super::backlog::DeviceBacklog::start(&shared, &admitted.key, &admitted.slot.meter().slis),
+            backlog: super::backlog::ConnectionBacklog::start(&shared, &admitted.key, &admitted.slot.meter().slis),
             downlinks: DownlinkQueue::new(&shared.limits, admitted.client_receive_maximum),
             methods: ConnectionMethodCalls::default(),
             messages: MessageDeliveryState::new(admitted.messages),

@@ -50,13 +50,13 @@ impl Handoff {
     fn admit(&self, peer: ClientAddress, needs_handshake: bool) -> Option<Result<ConnectionGuard, RejectionSlot>> {
         let shared = &self.shared;
         let rejection = if shared.stopping().is_some() {
-            metrics::rejected("stopping");
+            metrics::rejected_from(peer.socket(), "stopping");
             ConnectRejection::Draining
         } else if let Some(guard) = ConnectionGuard::acquire(shared, peer.socket()) {
             return Some(Ok(guard));
         } else {
             report(|| ClientRejection::connection("too_many_connections"));
-            metrics::rejected("too_many_connections");
+            metrics::rejected_from(peer.socket(), "too_many_connections");
             ConnectRejection::Busy
         };
         RejectionSlot::acquire(shared, rejection, peer.socket(), needs_handshake).map(Err)
@@ -128,7 +128,7 @@ pub(super) async fn serve_websocket(guard: ConnectionGuard, upgraded: UpgradedSt
     }
 }
 
-async fn forward_to_pipe(to: &dyn PipeAcceptor, mut stream: ClientStream, peer: ClientAddress) {
+pub(super) async fn forward_to_pipe(to: &dyn PipeAcceptor, mut stream: ClientStream, peer: ClientAddress) {
     let (mut own, remote) = tokio::io::duplex(SOCKET_BUFFER_BYTES);
     to.take(Pipe {
         stream: remote,

@@ -119,6 +119,7 @@ struct InFlightEntry {
 /// A finished entry from the front of the queue.
 #[derive(Debug)]
 pub struct FinishedCommand {
+    pub number: u64,
     pub after: CompletionAction,
     pub outcome: InFlightOutcome,
     pub since: Instant,
@@ -286,6 +287,11 @@ impl InFlightQueue {
                 )
             })
             .count()
+    }
+
+    /// The [`FinishedCommand::number`] of the entry that is queued next.
+    pub fn next_number(&self) -> u64 {
+        self.first + self.entries.len() as u64
     }
 
     /// Records how long the newest entry waited for capacity.
@@ -466,6 +472,7 @@ impl InFlightQueue {
             return None;
         };
         Some(FinishedCommand {
+            number: self.first - 1,
             after: entry.after,
             outcome,
             since: entry.since,

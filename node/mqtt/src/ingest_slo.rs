@@ -6,11 +6,14 @@ use actors::device::CommandResponse;
 use cluster::slo::SloIndicator::Ingest;
 use tokio::io::{AsyncRead, AsyncWrite};
 
+use super::child_requests::TargetChild;
 use super::connection::MqttConnection;
 use super::inflight::{FinishedCommand, InFlightOutcome};
+use super::input_queue::READ_PAUSE_MAX;
 
 /// A client that leaves sooner gave the cluster no time to respond.
 const ABANDONED_AFTER: Duration = Duration::from_secs(1);
+const READ_PAUSES_PER_THRESHOLD: u32 = 50;
 
 impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
     pub(super) fn count_stored(&mut self, finished: &FinishedCommand, latency: Duration) {
@@ -24,20 +27,36 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         let slis = &self.slot.meter().slis;
         // The backlog of a device that has just reconnected is dated back by itself.
         let unread = match &self.backlog {
-            Some(backlog) if backlog.is_arriving() => Duration::ZERO,
+            Some(backlog) if backlog.is_arriving(now) => Duration::ZERO,
             _ => slis.freeze.wait_before(finished.since),
         };
         slis.record(Ingest, Some(latency + unread), 1);
-        if self.backlog.as_mut().is_some_and(|it| it.push(now, latency, repeated)) {
-            self.count_backlog();
+        if let Some(backlog) = &mut self.backlog {
+            backlog.on_stored(slis, (finished.number, repeated), (now, latency));
+        }
+        self.backlog.take_if(|it| it.is_finished(now));
+    }
+
+    /// Call it before a message of the connected device or of a child is queued.
+    pub(super) fn track_backlog(&mut self, device: &TargetChild) {
+        if let Some(backlog) = &mut self.backlog {
+            let arrived = self.now - self.input.held_for(self.now).unwrap_or_default();
+            let number = self.inflight.next_number();
+            backlog.on_publish(&self.shared, (&self.key, device), number, arrived);
         }
     }
 
-    /// The messages of a gateway device's children follow no common schedule.
     pub(super) fn count_backlog(&mut self) {
-        if let Some(backlog) = self.backlog.take().filter(|_| self.children.is_none()) {
-            backlog.count(&self.slot.meter().slis);
+        if let Some(backlog) = self.backlog.take() {
+            backlog.on_close(&self.slot.meter().slis);
         }
+    }
+
+    /// How long input may stay in the socket while the cluster is slow. That time cannot be measured, so it must be
+    /// small beside the threshold of an SLO.
+    pub(super) fn read_pause_max(&self) -> Duration {
+        let threshold = self.slot.meter().slis.ingest_threshold();
+        threshold.map_or(READ_PAUSE_MAX, |it| READ_PAUSE_MAX.min(it / READ_PAUSES_PER_THRESHOLD))
     }
 
     pub(super) fn count_failed(&self, messages: usize) {

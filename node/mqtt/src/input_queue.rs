@@ -157,7 +157,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
     pub(super) fn reads_ahead(&self) -> bool {
         let has_waited = self
             .backlogged_since
-            .is_some_and(|since| self.now >= since + READ_PAUSE_MAX);
+            .is_some_and(|since| self.now >= since + self.read_pause_max());
         has_waited
             && self.ending.is_none()
             && !self.is_client_disconnected()

@@ -1,5 +1,6 @@
 //! The gateway's metrics, with one function per event. Their names are in `observe::mqtt`.
 
+use std::net::SocketAddr;
 use std::sync::LazyLock;
 use std::time::Duration;
 
@@ -71,6 +72,13 @@ pub(super) fn ended(reason: &'static str) {
 
 pub(super) fn rejected(reason: &'static str) {
     counter!(REJECTED, "reason" => reason).increment(1);
+}
+
+/// Omits the listener probe.
+pub(super) fn rejected_from(peer: SocketAddr, reason: &'static str) {
+    if !cluster::slo::is_probe_source(peer) {
+        rejected(reason);
+    }
 }
 
 pub(super) fn websocket_failed(reason: &'static str) {

@@ -2,7 +2,7 @@
 
 use std::future::poll_fn;
 
-use cluster::slo::PROBE_DEVICE;
+use cluster::slo::{is_probe_source, PROBE_DEVICE};
 use cluster::Cluster;
 use node_base::client_address::ClientAddress;
 use rmqtt_codec::v5::PublishAckReason;
@@ -22,7 +22,7 @@ pub(super) fn recognize<'a>(
     peer: ClientAddress,
 ) -> Option<&'a Cluster> {
     let cluster = (*request.client_id == *PROBE_DEVICE).then(|| shared.devices.ingest_slos())??;
-    cluster.meters().probes.is_source(peer.socket()).then_some(cluster)
+    is_probe_source(peer.socket()).then_some(cluster)
 }
 
 /// Accepts the connection, and acknowledges one message. Any failure closes the connection.

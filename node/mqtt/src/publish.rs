@@ -157,6 +157,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
             Some(_) => self.recording_if_rejected(after, &publish),
             None => after,
         };
+        self.track_backlog(&device);
         self.enqueue(device, after, digest, bytes, |fence| Command::RecordTelemetry {
             origin: WriteOrigin::Session { fence, delivery },
             telemetry,

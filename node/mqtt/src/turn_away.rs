@@ -8,6 +8,7 @@ use node_auth::identity::ConnectClaim;
 use node_base::client_address::ClientAddress;
 
 use super::connect::MqttConnectRequest;
+use super::handoff::forward_to_pipe;
 use super::reasons::ConnectRejection;
 use super::shared::GatewayContext;
 use super::socket::Socket;
@@ -51,14 +52,12 @@ impl RejectionSlot {
             return;
         };
         let stream = ClientStream::WebSocket(Box::new(upgraded.stream));
-        if !upgraded.is_amqp {
+        let Some(amqp) = self.shared.amqp.get().filter(|_| upgraded.is_amqp) else {
             return self.reject(stream, upgraded.client).await;
-        }
-        let (tenants, dialled) = (self.shared.devices.tenants().borrow().clone(), stream.dialled());
-        let hub = &self.shared.authenticator.hub;
-        let host = dialled.server_name.or(dialled.web_host);
-        let tenant = host.and_then(|host| hub.tenant_for_configured_host(host, &tenants));
-        count(&self.shared, tenant, upgraded.client.socket());
+        };
+        // A device names its tenant when it signs in. The bridge then needs a connection, which is turned away.
+        let signing_in = forward_to_pipe(&**amqp, stream, upgraded.client);
+        _ = tokio::time::timeout(self.shared.limits.connect_timeout, signing_in).await;
     }
 }
 

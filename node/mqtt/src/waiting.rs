@@ -132,8 +132,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         if !self.should_read() {
             return false;
         }
-        self.polled_at = self.now;
-        match self.socket.poll_fill(cx) {
+        let polled = self.socket.poll_fill(cx);
+        // A short pause follows only input, because an idle connection would otherwise wake up after each one.
+        if polled.is_ready() || self.read_pause_max() == READ_PAUSE_MAX {
+            self.polled_at = self.now;
+        }
+        match polled {
             Poll::Ready(bytes) => {
                 if bytes > 0 {
                     self.last_received_at = Instant::now();
@@ -163,7 +167,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
     /// much as several messages, and only a ping would be answered any sooner. That does not hold during the
     /// batching delay, which a command ends.
     fn defers_reads(&self) -> bool {
-        let polled_recently = self.now < self.polled_at + READ_PAUSE_MAX;
+        let polled_recently = self.now < self.polled_at + self.read_pause_max();
         polled_recently
             && !self.got_response
             && !self.cadence.is_slow()
@@ -218,7 +222,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
 
     /// Returns when to resume reading even though new packets must be queued.
     fn reads_ahead_at(&self) -> Option<Instant> {
-        let begins = self.backlogged_since? + READ_PAUSE_MAX;
+        let begins = self.backlogged_since? + self.read_pause_max();
         (begins > self.now).then_some(begins)
     }
 
@@ -244,7 +248,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
             self.reads_ahead_at(),
             self.messages_due_at(),
             // If responses stall, nothing else would wake the connection.
-            self.defers_reads().then(|| self.now + limiter::STALLED),
+            self.defers_reads()
+                .then(|| (self.now + limiter::STALLED).min(self.polled_at + self.read_pause_max())),
             self.quota_pause
                 .map(|rest| rest.since + self.slot.meter().throttle_delay())
                 .filter(|end| *end > self.now),

@@ -13,6 +13,8 @@ const DOWN_MS_PER_EVENT_MAX: f64 = 5_000.0;
 const EVALUATION_INTERVAL_MS: u64 = 5_000;
 /// A failing listener is downtime once this many messages were due since the last one.
 const MISSED_EVENTS_MIN: f64 = 2.0;
+/// A pause is forgotten after this multiple of its length.
+const PAUSE_MEMORY_FACTOR: u64 = 8;
 
 /// What happened since the previous evaluation.
 #[derive(Default)]
@@ -27,6 +29,8 @@ pub struct SloObservation {
     pub down_ms: u64,
     /// How long one of `listeners` failed on all nodes.
     pub listener_down_ms: u64,
+    /// Whether the tenant has open connections that do not depend on that listener.
+    pub is_connected: bool,
     /// Those that the tenant's devices have used.
     pub listeners: ListenerSet,
     /// The usual rates, at which downtime is charged.
@@ -52,13 +56,16 @@ pub fn advance(head: &mut SloHead, objective: &Objective, mut observed: SloObser
         events.bad += overdue.messages;
         HeadValue::OverdueUntil.write(head, overdue.until.0);
     }
+    if objective.indicator == SloIndicator::Ingest && recovery.failed + observed.down_ms > 0 {
+        HeadValue::LastFailure.write(head, observed.at.0);
+    }
     // The failures that were seen during the downtime are part of the estimate.
     let unseen = charge_downtime(head, objective, &mut observed, events.good).saturating_sub(events.bad);
     events.bad += unseen;
     if objective.indicator == SloIndicator::Ingest && observed.listeners != ListenerSet::default() {
         HeadValue::Listeners.write(head, observed.listeners.0);
         if events.good > 0 {
-            HeadValue::LastGood.write(head, observed.at.0);
+            note_good_message(head, observed.at);
         }
     }
     if objective.indicator == SloIndicator::Ingest && objective.threshold.is_some() {
@@ -85,17 +92,36 @@ pub fn advance(head: &mut SloHead, objective: &Objective, mut observed: SloObser
     }
 }
 
+/// Learns how long the tenant pauses while nothing fails.
+fn note_good_message(head: &mut SloHead, at: Timestamp) {
+    let last_good = HeadValue::LastGood.read(head);
+    let pause_ms = at.0.saturating_sub(last_good);
+    let remembered = HeadValue::UsualPause
+        .read(head)
+        .saturating_sub(pause_ms / PAUSE_MEMORY_FACTOR);
+    let is_voluntary = HeadValue::LastFailure.read(head) < last_good && last_good < head.totals.time_ms;
+    HeadValue::UsualPause.write(head, remembered.max(if is_voluntary { pause_ms } else { 0 }));
+    HeadValue::LastGood.write(head, at.0);
+}
+
+/// Whether a tenant's silence shows that a failing listener keeps its devices out.
+fn is_locked_out(head: &SloHead, observed: &SloObservation) -> bool {
+    let age_ms = |value: HeadValue| observed.at.0.saturating_sub(value.read(head));
+    let has_failures =
+        HeadValue::LastFailure.read(head) > 0 && age_ms(HeadValue::LastFailure) < RECOVERY_PERIOD.as_millis() as u64;
+    // A pause is usual for a tenant that sends rarely, or in bursts.
+    let (quiet_ms, usual) = (age_ms(HeadValue::LastGood), observed.good_events_per_ms);
+    let is_overdue = usual == 0.0 || usual * quiet_ms as f64 >= MISSED_EVENTS_MIN;
+    (has_failures || !observed.is_connected) && is_overdue && quiet_ms >= 2 * HeadValue::UsualPause.read(head)
+}
+
 /// Estimates the events that were due during the downtime, and sets `observed.down_ms` to the time that counts.
 fn charge_downtime(head: &SloHead, objective: &Objective, observed: &mut SloObservation, good: u64) -> u64 {
     let elapsed_ms = observed.at.0.saturating_sub(head.totals.time_ms).max(observed.down_ms);
     let mut rate = observed.events_per_ms;
     // A tenant whose messages keep arriving has only its failed connections counted.
     let has_slowed = 2.0 * good as f64 <= observed.good_events_per_ms * elapsed_ms as f64;
-    // A pause is usual for a tenant that sends rarely.
-    let quiet_ms = observed.at.0.saturating_sub(HeadValue::LastGood.read(head));
-    let usual = observed.good_events_per_ms;
-    let is_overdue = usual == 0.0 || usual * quiet_ms as f64 >= MISSED_EVENTS_MIN;
-    if observed.listener_down_ms > observed.down_ms && has_slowed && is_overdue {
+    if observed.listener_down_ms > observed.down_ms && has_slowed && is_locked_out(head, observed) {
         (observed.down_ms, rate) = (observed.listener_down_ms, observed.good_events_per_ms);
     }
     // If the evaluation had to wait for the end of an outage, the last messages of the outage were still in time.
@@ -190,6 +216,30 @@ mod tests {
                 });
             }
             assert_eq!(head.totals.down_ms, expected_ms, "{pause_secs}");
+        }
+    }
+
+    #[test]
+    fn a_failing_listener_costs_a_bursty_tenant_only_the_bursts_that_are_missing() {
+        // 600 messages are sent every 30 s until `last_burst`. The evaluations end after 130 s.
+        for (is_connected, failing_from, last_burst, failed, expected_ms) in [
+            (true, 0, 120, 0, 0),
+            (true, 0, 60, 0, 0),
+            (false, 35, 120, 0, 0),
+            (false, 35, 60, 0, 15_000),
+            (true, 35, 60, 1, 15_000),
+        ] {
+            let mut head = SloHead::new(Timestamp(1));
+            for secs in (0..=130).step_by(5) {
+                evaluate(&mut head, "ingest", |it| {
+                    (it.listeners, it.is_connected) = (ListenerSet(1), is_connected);
+                    it.listener_down_ms = if secs >= failing_from { 5_000 } else { 0 };
+                    it.sampled = EventCounts::of(true, 600 * u64::from(secs % 30 == 0 && secs <= last_burst));
+                    let failed = failed * u64::from(secs >= 90);
+                    it.recovery = vec![(PROCESS, RecoveryCounts { failed, delayed: 0 })];
+                });
+            }
+            assert_eq!(head.totals.down_ms, expected_ms, "{is_connected} {last_burst}");
         }
     }
 

@@ -26,6 +26,10 @@ pub enum HeadValue {
     Listeners = 5,
     /// The last evaluation that found a good message.
     LastGood = 6,
+    /// The last evaluation that found a failed attempt, or downtime of the shards.
+    LastFailure = 7,
+    /// The longest recent time in ms that the tenant has paused of its own accord.
+    UsualPause = 8,
 }
 
 impl HeadValue {

@@ -1,7 +1,7 @@
 //! Collects the counters and probe results of all nodes, and decides how much of the time since the last evaluation
 //! was downtime.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -127,6 +127,7 @@ impl ClusterSample {
             overdue: self.overdue.get(slo).copied(),
             down_ms,
             listener_down_ms,
+            is_connected: !downtime.is_http_down && self.nodes.iter().any(|(_, it)| it.connected.contains(tenant)),
             listeners,
             ..SloObservation::default()
         }
@@ -149,6 +150,7 @@ async fn sample(cluster: &Cluster, node: NodeId, since_evaluation: Duration) -> 
         downtime,
         recovery: BTreeMap::new(),
         listeners: BTreeMap::new(),
+        connected: BTreeSet::new(),
     })
 }
 
@@ -159,6 +161,8 @@ struct ProbedDowntime {
     telemetry_ms: u64,
     /// Of the worst listener that the tenant needs.
     listener_ms: u64,
+    /// Whether the tenant needs a failing listener for HTTP, whose devices have no lasting connections.
+    is_http_down: bool,
 }
 
 impl ProbedDowntime {
@@ -181,7 +185,9 @@ impl ProbedDowntime {
             ProbeSubject::Listener(name) => listeners.may_need(name),
             _ => true,
         });
+        let is_http = |it: &ProbeSubject| matches!(it, ProbeSubject::Listener(name) if name.starts_with("http"));
         Self {
+            is_http_down: shortest.iter().any(|(subject, ms)| *ms > 0 && is_http(subject)),
             shards_ms: shortest.remove(&ProbeSubject::Shards).unwrap_or(0),
             telemetry_ms: shortest.remove(&ProbeSubject::Telemetry).unwrap_or(0),
             listener_ms: shortest.into_values().max().unwrap_or(0),

@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 use std::time::Duration;
 
+use cluster::slo::is_probe_source;
 use node_base::client_address::{AddressSource, ClientAddress};
 use node_base::observe::metrics::names;
 use tokio::net::TcpStream;
@@ -73,7 +74,9 @@ impl TrustedProxies {
                 (error.label(), None)
             }
         };
-        metrics::counter!(names::PROXY_HEADERS, "listener" => listener, "result" => result).increment(1);
+        if !is_probe_source(peer) {
+            metrics::counter!(names::PROXY_HEADERS, "listener" => listener, "result" => result).increment(1);
+        }
         client
     }
 

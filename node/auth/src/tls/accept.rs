@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster::slo::is_probe_source;
 use node_base::observe::metrics::names;
 use node_trace::rejections::{report, ClientRejection};
 use rustls::{HandshakeKind, ServerConfig};
@@ -99,6 +100,7 @@ impl TlsHandshakeLimiter {
         listener: TlsListenerKind,
     ) -> Option<(TlsStream, Option<usize>)> {
         let peer = stream.peer_addr().ok();
+        let is_probe = peer.is_some_and(is_probe_source);
         let (result, accepted) = match tokio::time::timeout(self.timeout, self.handshake(config, stream)).await {
             Err(_) => {
                 report(|| ClientRejection::connection("tls_timeout").over(listener.name(), peer));
@@ -107,7 +109,7 @@ impl TlsHandshakeLimiter {
             Ok(Err(TlsHandshakeFailure { error, stream })) => {
                 tracing::debug!(listener = listener.name(), %error, "TLS handshake failed");
                 if let Some(stream) = stream {
-                    if let Some(failed) = failed_handshakes(listener.name()) {
+                    if let Some(failed) = failed_handshakes(listener.name()).filter(|_| !is_probe) {
                         failed.fetch_add(1, Relaxed);
                     }
                     report(|| describe_failure(&error).over(listener.name(), peer));
@@ -120,7 +122,9 @@ impl TlsHandshakeLimiter {
                 _ => ("full", Some(accepted)),
             },
         };
-        metrics::counter!(names::TLS_HANDSHAKES, "listener" => listener.name(), "result" => result).increment(1);
+        if !is_probe {
+            metrics::counter!(names::TLS_HANDSHAKES, "listener" => listener.name(), "result" => result).increment(1);
+        }
         accepted
     }
 

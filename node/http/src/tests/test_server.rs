@@ -94,6 +94,7 @@ async fn metrics_and_description_need_a_token_from_other_machines() {
         events: crate::events::LiveEdge::start(std::sync::Arc::new(super::fake::FakeBackend::default()), 1),
         links: SignInLinks::default(),
         rate_limiter: Default::default(),
+        backlogs: Default::default(),
         enrollment_counts: Default::default(),
         unpublished_files: node_settings::UnpublishedFileTracker::default(),
         import_near_quota: tokio::sync::Mutex::default(),

@@ -77,7 +77,7 @@ impl MqttAcceptor {
                 Ok((stream, peer))
                     if self.shared.pacer.storm_age() > ABANDONED_AFTER && is_abandoned(&stream).await =>
                 {
-                    metrics::rejected("closed_before_connect");
+                    metrics::rejected_from(peer, "closed_before_connect");
                     turn_away::count(&self.shared, None, peer);
                 }
                 Ok((stream, peer)) => {
@@ -114,7 +114,7 @@ impl MqttAcceptor {
         let admission = if let Some(guard) = ConnectionGuard::acquire(&self.shared, peer) {
             Ok(guard)
         } else {
-            metrics::rejected("too_many_connections");
+            metrics::rejected_from(peer, "too_many_connections");
             report(|| ClientRejection::connection("too_many_connections").over(self.transport.listener(), peer));
             let needs_handshake = self.transport.tls.is_some() || self.transport.websocket;
             match RejectionSlot::acquire(&self.shared, ConnectRejection::Busy, peer, needs_handshake) {

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster::slo::is_probe_source;
 use node_auth::tls::{self, ServerTls, TlsHandshakeLimiter};
 use node_base::client_address::ClientAddress;
 use tokio::net::TcpStream;
@@ -109,8 +110,7 @@ pub(crate) struct ConnectionGuard {
 impl ConnectionGuard {
     /// `None` at the limit. The listener probe needs room too, but takes none away from a device.
     pub(crate) fn acquire(shared: &Arc<GatewayContext>, peer: SocketAddr) -> Option<Self> {
-        let cluster = shared.devices.ingest_slos();
-        let is_probe = cluster.is_some_and(|it| it.meters().probes.is_source(peer));
+        let is_probe = shared.devices.ingest_slos().is_some() && is_probe_source(peer);
         if is_probe {
             (shared.connections.used() < shared.connections.max()).then_some(())?;
         } else {
@@ -220,7 +220,7 @@ async fn establish_transport(
     let config = secure.tls.mqtt();
     let accepted = secure.handshake.accept_sized(&config, stream, listener);
     let Some((stream, record_max)) = Box::pin(accepted).await else {
-        metrics::rejected("tls_failed");
+        metrics::rejected_from(peer, "tls_failed");
         return None;
     };
     let tls = RecordSizedTls::new(stream, record_max, !transport.websocket);

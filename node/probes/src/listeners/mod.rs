@@ -9,7 +9,7 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster::slo::ProbeSubject;
+use cluster::slo::{add_probe_source, ProbeSubject};
 use cluster::Cluster;
 use futures::future::LocalBoxFuture;
 use node_api::dependencies::DependencyState;
@@ -123,7 +123,7 @@ impl ListenerProbe {
         source.set_port(0);
         socket.bind(source)?;
         let source = socket.local_addr()?;
-        self.cluster.meters().probes.add_source(source);
+        add_probe_source(source);
         let mut stream = socket.connect(address).await?;
         stream.set_nodelay(true)?;
         let is_proxied = self.proxies.borrow().applies(name, source.ip());
@@ -160,8 +160,8 @@ impl DependencyProbe for ListenerProbe {
                 started,
                 is_down.into(),
             );
-            // While the probe accepts the certificate, a failed handshake is the client's fault. One is the probe's own.
-            let handshakes = take_failed_handshakes(listener.name).saturating_sub(1);
+            // While the probe accepts the certificate, a failed handshake is the client's fault.
+            let handshakes = take_failed_handshakes(listener.name);
             if handshakes > 0 && error.as_ref().is_some_and(is_tls_error) {
                 self.cluster.count_failed_handshakes(listener.name, handshakes);
             }
