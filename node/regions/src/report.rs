@@ -277,8 +277,12 @@ impl StampService {
             set("holdfast_stamp_link_up", ("stamp", peer), f64::from(u8::from(is_up)));
         }
         for (tenant, meter) in self.cluster.meters().all() {
-            meter.slis.gauges().replication_lag =
-                stamps.tenants.get(&tenant).and_then(|record| self.lag(tenant, record));
+            let record = stamps.tenants.get(&tenant);
+            meter.slis.gauges().replication_lag = record.and_then(|record| self.lag(tenant, record));
+            let levels = record.and_then(|record| self.levels_of(&record.peer));
+            meter
+                .slis
+                .set_standby_level(levels.map(|it| it.active).unwrap_or_default());
         }
         let mut problems = Vec::new();
         for (tenant, record) in &stamps.tenants {

@@ -10,6 +10,7 @@ use actors::level::Level;
 use actors::ports::CallError;
 use actors::time::Timestamp;
 use actors::usage::HOUR_MS;
+use cluster::catalog::stamps::ReplicationPhase;
 use cluster::slo::history::{SloHead, SloHistory, SloKey, SloUpdate};
 use cluster::slo::{slo_of_history, SloStatus, HISTORY_SHARD};
 use cluster::Cluster;
@@ -73,10 +74,14 @@ async fn evaluate(
 ) -> Result<BTreeMap<SloKey, SloStatus>, CallError> {
     let sample = ClusterSample::collect(cluster, objectives.clone(), overdue).await?;
     let planned = objectives.clone();
-    let (now, level) = (cluster.clock().now(), cluster.level());
+    let tenants = objectives.keys().map(|slo| slo.0);
+    let levels: BTreeMap<_, _> = tenants
+        .map(|tenant| (tenant, storable_level(cluster, tenant)))
+        .collect();
+    let now = cluster.clock().now();
     let replica = cluster.local_shard(HISTORY_SHARD)?;
     let mut updates = replica
-        .read_slo_history(move |history| plan(history, &planned, &sample, now, level))
+        .read_slo_history(move |history| plan(history, &planned, &sample, now, &levels))
         .await?;
     // A stale catalog must not delete a history.
     let deletes = |update: &(String, SloUpdate)| update.1 == SloUpdate::Delete;
@@ -113,12 +118,20 @@ async fn evaluate(
         .await
 }
 
+/// A standby applies the same updates, and would have to copy the tenant again after one that it cannot decode.
+fn storable_level(cluster: &Cluster, tenant: TenantId) -> Level {
+    if cluster.tenants().borrow().stamps().phase(tenant) == ReplicationPhase::Unreplicated {
+        return cluster.level();
+    }
+    cluster.level().min(cluster.quotas().meter(tenant).slis.standby_level())
+}
+
 fn plan(
     history: &SloHistory<'_>,
     objectives: &Objectives,
     sample: &ClusterSample,
     now: Timestamp,
-    level: Level,
+    levels: &BTreeMap<TenantId, Level>,
 ) -> io::Result<TenantUpdates> {
     let mut heads = history.heads()?;
     let mut updates = TenantUpdates::new();
@@ -141,7 +154,8 @@ fn plan(
             (observed.events_per_ms, observed.good_events_per_ms) = usual_rates(hour);
         }
         advance(&mut head, objective, observed);
-        if let Some(update) = SloUpdate::quarter_hour(previous, head.totals).filter(|_| level >= Level::SLO_PERIODS) {
+        let has_quarters = levels[&slo.0] >= Level::SLO_PERIODS;
+        if let Some(update) = SloUpdate::quarter_hour(previous, head.totals).filter(|_| has_quarters) {
             push(key, update);
         }
         push(key, SloUpdate::Advance { previous, head });
