@@ -289,11 +289,6 @@ impl InFlightQueue {
             .count()
     }
 
-    /// The [`FinishedCommand::number`] of the entry that is queued next.
-    pub fn next_number(&self) -> u64 {
-        self.first + self.entries.len() as u64
-    }
-
     /// Records how long the newest entry waited for capacity.
     pub fn set_held(&mut self, held: Duration) {
         if let Some(entry) = self.entries.back_mut() {
