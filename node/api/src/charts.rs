@@ -16,6 +16,8 @@ pub struct ChartRequest {
     pub condition: Option<String>,
     /// Paths such as `body.t`, or `body.motor.t` for a component's field. Default: all numeric fields.
     pub fields: Vec<String>,
+    /// Follows each of `fields` with the fields of the same name in components, which a rule on it reads too.
+    pub components: bool,
     /// The number of fields that get no chart, from the start of the list.
     pub offset: Option<usize>,
     /// The number of fields that get a chart: 0 to 64, default 64.
@@ -104,6 +106,9 @@ pub struct ChartField {
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct ChartView {
     pub field: ChartField,
+    /// For a component's field: the path without the component, if rules also read its values by that path.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rule_path: Option<String>,
     /// Empty if the field has no value in the range.
     pub lines: Vec<ChartLine>,
     /// The newest reading in the range. Set with `devices`, and for the aggregates `sum` and `last`.
@@ -183,4 +188,8 @@ pub enum ChartOmissionKind {
     DeletedDevices,
     /// A line combines several streams or sensors of a device.
     Combined,
+    /// Arrays are left out, unless a field selects one of their items.
+    Arrays,
+    /// Payloads that are not JSON, and that no decoder reads, are left out.
+    Undecodable,
 }

@@ -74,5 +74,6 @@ pub mod usage;
 
 /// Header that selects the tenant for a cluster-wide token.
 pub const TENANT_HEADER: &str = "Holdfast-Tenant";
-/// Response header, in ASCII: the request was accepted, although it contradicts a device model. It may repeat.
+/// Response header, in ASCII: the request was accepted, although it contradicts a device model, or a CSV result
+/// has a notice. It may repeat.
 pub const WARNING_HEADER: &str = "Holdfast-Warning";

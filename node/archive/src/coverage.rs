@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use actors::expr::{ExprSubject, ExprValue, FieldPath, NotLoaded};
 use worker_protocol::file::DataFile;
 use worker_protocol::rollup_sources::{overlapping_days, RollupSources};
 
@@ -23,14 +24,66 @@ pub struct RangeCoverage {
     pub has_mixed_rollups: bool,
     /// Whether a raw file of the range is from below feature level 3, where only a property names a row's component.
     pub has_old_messages: bool,
-    /// The policies that keep neither messages nor rollups for the whole range, with their longest retention.
-    pub expiring_policies: Vec<(String, u64)>,
-    /// Whether a policy does not keep its messages for the whole range.
+    /// The policies of the selection that keep neither messages nor rollups for the whole range.
+    pub expiring_policies: Vec<ExpiringPolicy>,
+    /// Whether a policy of the selection does not keep its messages for the whole range.
     pub has_expiring_messages: bool,
 }
 
+#[derive(Clone, Debug)]
+pub struct ExpiringPolicy {
+    pub name: String,
+    pub condition: Option<String>,
+    /// Its longest retention.
+    pub keep_ms: u64,
+}
+
+/// The messages that a query reads. `None` selects all.
+pub struct MessageSelection<'a> {
+    /// Sorted.
+    pub devices: Option<Vec<&'a str>>,
+    pub stream: Option<&'a str>,
+}
+
+/// What is known of a message before it is read.
+pub(crate) struct SelectedMessage<'a> {
+    device: Option<&'a str>,
+    stream: Option<&'a str>,
+}
+
+impl MessageSelection<'_> {
+    pub(crate) fn messages(&self) -> impl Iterator<Item = SelectedMessage<'_>> {
+        let devices = self.devices.iter().flatten().map(|id| Some(*id));
+        let devices = devices.chain(self.devices.is_none().then_some(None));
+        devices.map(|device| SelectedMessage {
+            device,
+            stream: self.stream,
+        })
+    }
+
+    fn may_be_in(&self, file: &DataFile) -> bool {
+        self.devices.as_ref().is_none_or(|devices| {
+            let first = devices.get(devices.partition_point(|id| *id < file.stats.device_min.as_str()));
+            first.is_some_and(|id| *id <= file.stats.device_max.as_str())
+        })
+    }
+}
+
+impl ExprSubject for SelectedMessage<'_> {
+    fn value(&self, name: &FieldPath) -> Result<ExprValue<'_>, NotLoaded> {
+        let known = match &name.steps[..] {
+            [step] if step == "device" => self.device,
+            [step] if step == "stream" => self.stream,
+            _ => None,
+        };
+        known
+            .map(|text| ExprValue::of_text(Some(text)))
+            .ok_or(NotLoaded(name.root))
+    }
+}
+
 impl TableSnapshot {
-    pub fn coverage(&self, times: Range<i64>) -> RangeCoverage {
+    pub fn coverage(&self, times: Range<i64>, selection: &MessageSelection<'_>) -> RangeCoverage {
         let (all, now_ms) = (&self.manifest.files, self.archive.now_ms());
         let files = all.overlapping(whole_files(all, times.start..=times.end - 1));
         let files = Vec::from_iter(
@@ -40,10 +93,11 @@ impl TableSnapshot {
         );
         let raw = files.iter().filter(|file| file.every_ms.is_none());
         let age_ms = now_ms.saturating_sub(times.start as u64);
+        let expiring = self.policies.expiring_within(age_ms, selection);
         let mut coverage = RangeCoverage {
             message_values: raw.map(|file| file.stats.values).sum(),
-            expiring_policies: self.policies.expiring_within(age_ms),
-            has_expiring_messages: self.policies.expires_messages_within(age_ms),
+            has_expiring_messages: !expiring.is_empty(),
+            expiring_policies: expiring.into_iter().filter(|it| it.keep_ms < age_ms).collect(),
             has_old_messages: files
                 .iter()
                 .any(|file| file.every_ms.is_none() && file.decoding.is_none()),
@@ -51,6 +105,9 @@ impl TableSnapshot {
             ..RangeCoverage::default()
         };
         for group in overlapping_days(files.iter().copied()) {
+            if !group.iter().any(|file| selection.may_be_in(file)) {
+                continue;
+            }
             let is_hidden = group.iter().any(|file| self.deletions.has_expired(file));
             if is_hidden || expired_values(&group).values().any(|count| *count > 0) {
                 let end = |file: &&DataFile| file.stats.time_max + file.every_ms.unwrap_or(1) as i64;

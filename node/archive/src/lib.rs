@@ -42,7 +42,7 @@ mod verification;
 mod worker;
 
 pub use columns::ColumnEdit;
-pub use coverage::RangeCoverage;
+pub use coverage::{ExpiringPolicy, MessageSelection, RangeCoverage};
 pub use deletions::{DeletionState, ErasedRows, ErasureScope, ExpiredErasures};
 pub use error::{describe_call_error, ArchiveError};
 pub use health::ArchiveProblems;

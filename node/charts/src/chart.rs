@@ -1,17 +1,19 @@
 //! Builds the charts of a query from the scans of one source.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use node_api::charts::{ChartList, ChartOmission, ChartOmissionKind, ChartView};
 
-use crate::buckets::ChartBuckets;
-use crate::fields::{field_of, stored_paths};
+use crate::buckets::{ChartBuckets, DAY_MS};
+use crate::fields::{field_of, path_text, stored_paths};
 use crate::lines::LineLayout;
 use crate::members::ChartMembers;
 use crate::plan::ReadPlan;
 use crate::query::{ChartGrouping, ChartQuery};
 use crate::scan::{ChartSource, Scan, ScanDetail, ScanKeys, ScanRow, StoredPath, ValueStats, CELLS_MAX};
 use crate::summary::FieldSummary;
+use crate::unread::UnreadSearch;
 use crate::{counted, duration_text, omission, time_text, ChartError};
 
 /// With more paths, a cheaper scan first finds those that the devices send.
@@ -65,7 +67,7 @@ pub async fn build(
     let summaries = Vec::from_iter(
         all[page.clone()]
             .iter()
-            .map(|field| builder.summary(field, &paths, &rows)),
+            .map(|field| FieldSummary::new(field, members, &paths, &rows)),
     );
     let layouts = builder.layouts(&summaries);
     let drawn = stored_paths(&all[page.clone()]);
@@ -90,8 +92,9 @@ pub async fn build(
             .extend(omitted.map(|text| omission(ChartOmissionKind::Lines, Some(&field.path), text)));
         list.omissions
             .extend(summary.omissions(&field.path, layout.is_by_source));
-        let is_selected = query.names_devices() && !query.fields.is_empty();
-        if let Some(component) = summary.namesake(&paths, &rows).filter(|_| is_selected) {
+        let is_selected = query.names_devices() && !query.fields.is_empty() && !query.has_components;
+        let namesakes = is_selected.then(|| summary.namesakes(members, &paths, &rows));
+        if let Some(component) = namesakes.unwrap_or_default().first() {
             let message =
                 format!("The component {component} has a field of this name too. Rules read it, but it is not drawn.");
             list.omissions
@@ -99,12 +102,14 @@ pub async fn build(
         }
         list.charts.push(ChartView {
             field: field.clone(),
+            rule_path: summary.is_flat.then(|| path_text(&summary.path[1..])),
             lines: layout.lines(query.aggregate, summary, &builder.buckets, &drawn, &points),
             latest: summary.latest(),
             highest,
             lowest,
         });
     }
+    list.omissions.extend(builder.unread_omissions(&drawn, &rows).await?);
     let rollup_omission = builder.rollup_omission(&drawn);
     list.omissions
         .extend(rollup_omission.or_else(|| builder.expired_text_omission(&drawn)));
@@ -149,7 +154,9 @@ impl ChartBuilder<'_> {
     /// All fields of the query. If finding them took a full scan by device, it returns that too.
     async fn find_fields(&mut self) -> Result<(Vec<Vec<String>>, Option<DeviceScan>), ChartError> {
         let (query, members) = (self.query, self.members);
-        if !query.fields.is_empty() {
+        if !query.fields.is_empty() && query.has_components {
+            return self.add_namesakes().await;
+        } else if !query.fields.is_empty() {
             return Ok((query.fields.clone(), None));
         }
         let mut fields = members.catalog.declared();
@@ -235,15 +242,23 @@ impl ChartBuilder<'_> {
         Ok((paths, rows))
     }
 
-    /// A rule reads `body.t` also in the messages of components. So does its chart, if the devices have no other `t`.
-    fn summary<'r>(&self, field: &'r [String], paths: &[StoredPath], rows: &'r [ScanRow]) -> FieldSummary<'r> {
-        let summary = FieldSummary::new(field, false, self.members, paths, rows);
-        let is_unknown = summary.devices.is_empty() && self.members.catalog.find(field).is_none();
-        if is_unknown && self.query.names_devices() {
-            FieldSummary::new(field, true, self.members, paths, rows)
-        } else {
-            summary
+    /// Follows each field with those of the same name in components, which replace it if it has no values.
+    async fn add_namesakes(&mut self) -> Result<(Vec<Vec<String>>, Option<DeviceScan>), ChartError> {
+        let query = self.query;
+        let (paths, rows) = self.summarize(stored_paths(&query.fields)).await?;
+        let mut fields = Vec::new();
+        for field in &query.fields {
+            let summary = FieldSummary::new(field, self.members, &paths, &rows);
+            let namesakes = summary.namesakes(self.members, &paths, &rows);
+            let own = (namesakes.is_empty() || !summary.devices.is_empty()).then(|| field.clone());
+            for field in own.into_iter().chain(namesakes.iter().map(|it| field_of(it, field))) {
+                if fields.len() < FIELDS_MAX && !fields.contains(&field) {
+                    fields.push(field);
+                }
+            }
         }
+        let scanned = (fields == query.fields).then_some((paths, rows));
+        Ok((fields, scanned))
     }
 
     /// One for each chart, or one for all.
@@ -283,10 +298,13 @@ impl ChartBuilder<'_> {
         });
         let (devices, components) = (Vec::from_iter(devices), Vec::from_iter(components));
         let is_by_device = query.is_total() || query.names_devices() || matches!(query.grouping, ChartGrouping::Device);
+        let has_others = self.has_skipped_others || summaries.iter().any(|summary| !summary.others.is_empty());
         let scan = Scan {
             paths,
             keys: if is_by_device {
                 ScanKeys::Devices(&devices)
+            } else if !has_others && layouts[0].devices.values().all(|line| *line == 0) {
+                ScanKeys::OneLine
             } else {
                 ScanKeys::Lines(&layouts[0].devices)
             },
@@ -299,6 +317,37 @@ impl ChartBuilder<'_> {
             components: (!is_by_device).then_some(&components[..]),
         };
         self.plan.read(self.source, scan).await
+    }
+
+    async fn unread_omissions(&self, paths: &[StoredPath], rows: &[ScanRow]) -> Result<Vec<ChartOmission>, ChartError> {
+        let (query, members) = (self.query, self.members);
+        let mut gaps = BTreeMap::from_iter(members.groups.keys().map(|id| (id.as_str(), 0)));
+        for row in rows.iter().filter(|row| members.group(&row.key.device).is_some()) {
+            *gaps.entry(row.key.device.as_str()).or_default() += row.gaps;
+        }
+        if gaps.is_empty() || query.page.is_empty() {
+            return Ok(Vec::new());
+        }
+        let mut devices = Vec::from_iter(gaps.iter().map(|(id, count)| (Reverse(*count), *id)));
+        devices.sort_unstable();
+        let mut times = query.times();
+        if !self.plan.rolled.is_empty() {
+            times.start = times.start.max(times.end - DAY_MS);
+        }
+        let has_all_fields = query.fields.is_empty() && (query.names_devices() || members.catalog.models.is_empty());
+        let is_wanted = |path: &[String]| {
+            has_all_fields
+                || paths.iter().any(|it| it == path)
+                || (query.fields.is_empty() && members.catalog.declares(path))
+        };
+        let search = UnreadSearch {
+            has_gaps: rows.is_empty() || gaps.values().any(|count| *count > 0),
+            devices: devices.into_iter().map(|(_, id)| id).collect(),
+            times,
+            paths,
+            is_wanted: &is_wanted,
+        };
+        Ok(self.source.unread(&search).await?.omissions())
     }
 
     /// For values that leave no trace in the rollups when their messages expire.

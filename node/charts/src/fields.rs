@@ -51,6 +51,17 @@ pub fn stored_paths(fields: &[Vec<String>]) -> Vec<StoredPath> {
     paths
 }
 
+/// Such as `body.t`.
+pub fn path_text(steps: &[String]) -> String {
+    let path = FieldPath {
+        root: NameRoot::Event,
+        steps: std::iter::once("body".to_owned())
+            .chain(steps.iter().cloned())
+            .collect(),
+    };
+    path.to_string()
+}
+
 /// What the devices' models and SenML records say about fields.
 #[derive(Default)]
 pub struct FieldCatalog {
@@ -87,17 +98,16 @@ impl FieldCatalog {
             .find(|field| field.component.iter().chain(&field.path).eq(path))
     }
 
+    /// Whether a model declares the path, in any component.
+    pub fn declares(&self, path: &[String]) -> bool {
+        self.find(path).is_some() || self.telemetry().any(|field| field.path == path)
+    }
+
     /// Gives each field a title that no other has.
     pub fn describe(&self, paths: &[Vec<String>]) -> Vec<ChartField> {
         let names = Vec::from_iter(paths.iter().map(|path| self.find(path)?.display_name.as_ref()));
         let describe = |(steps, name): (&Vec<String>, &Option<&String>)| {
-            let path = FieldPath {
-                root: NameRoot::Event,
-                steps: std::iter::once("body".to_owned())
-                    .chain(steps.iter().cloned())
-                    .collect(),
-            };
-            let path = path.to_string();
+            let path = path_text(steps);
             let short = path.strip_prefix("body.").unwrap_or(&path);
             let title = match name {
                 Some(text) if names.iter().filter(|other| *other == name).count() > 1 => format!("{text} ({short})"),

@@ -17,6 +17,7 @@ mod sql;
 mod summary;
 #[cfg(test)]
 mod tests;
+mod unread;
 
 use futures::future::LocalBoxFuture;
 use node_api::charts::{ChartList, ChartOmission, ChartOmissionKind};
@@ -80,7 +81,7 @@ impl<'a> ChartService<'a> {
     }
 
     async fn query_sql(self, query: &ChartQuery, members: &ChartMembers) -> Result<ChartList, ChartError> {
-        let source = ChartSource::Sql(Box::new(SqlSource::open(self, query).await?));
+        let source = ChartSource::Sql(Box::new(SqlSource::open(self, query, members).await?));
         let built = chart::build(&source, query, members).await?;
         let may_have_expired = source.coverage().is_some_and(|it| it.has_expiring_messages);
         if may_have_expired && shards::outlive_archive(self, query, members).await? {

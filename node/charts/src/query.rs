@@ -49,6 +49,8 @@ pub struct ChartQuery {
     pub(crate) model: Option<String>,
     /// Paths below `body`. Empty selects all numeric fields.
     pub(crate) fields: Vec<Vec<String>>,
+    /// Whether the fields include those of the same name in components.
+    pub(crate) has_components: bool,
     /// The positions of the fields that get a chart.
     pub(crate) page: Range<usize>,
     pub(crate) range: ChartRange,
@@ -97,6 +99,7 @@ impl ChartQuery {
             devices,
             model: request.model,
             fields,
+            has_components: request.components,
             page: offset..offset.saturating_add(at_most("limit", limit, FIELDS_MAX)?),
             range,
             step_ms: request.step.as_deref().map(parse_step).transpose()?,

@@ -9,6 +9,7 @@ use node_archive::RangeCoverage;
 use crate::buckets::ChartBuckets;
 use crate::shards::ShardReadings;
 use crate::sql::SqlSource;
+use crate::unread::{UnreadSearch, UnreadValues};
 use crate::ChartError;
 
 /// Bounds the aggregates that one scan returns, at about 100 MB.
@@ -34,6 +35,8 @@ pub enum ScanKeys<'a> {
     Devices(&'a [&'a str]),
     /// The key of each selected device.
     Lines(&'a BTreeMap<&'a str, usize>),
+    /// All devices have the key 0, which needs no join. Only for a scan with buckets.
+    OneLine,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -53,7 +56,7 @@ pub struct ScanPiece {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RowKey {
-    /// Empty with [`ScanKeys::Lines`].
+    /// Empty if the scan is by line.
     pub device: String,
     pub line: usize,
     pub component: String,
@@ -66,6 +69,8 @@ pub struct ScanRow {
     pub key: RowKey,
     /// The paths that have a value, as positions in [`Scan::paths`].
     pub values: Vec<(usize, ValueStats)>,
+    /// At most this many messages have no value. Only a SQL scan by device and without buckets counts them.
+    pub gaps: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -132,6 +137,17 @@ impl ChartSource<'_> {
         match self {
             Self::Sql(source) => source.scan(scan, piece).await,
             Self::Shards(readings) => Ok(readings.scan(scan)),
+        }
+    }
+
+    pub async fn unread(&self, search: &UnreadSearch<'_>) -> Result<UnreadValues, ChartError> {
+        match self {
+            Self::Sql(source) => source.unread(search).await,
+            Self::Shards(readings) => {
+                let mut unread = readings.unread.clone();
+                unread.arrays.retain(|path| (search.is_wanted)(path));
+                Ok(unread)
+            }
         }
     }
 

@@ -15,6 +15,7 @@ use crate::fields::stored_paths;
 use crate::members::{renewed, ChartMembers};
 use crate::query::{ChartQuery, CLOCK_AHEAD_MS};
 use crate::scan::{RowKey, Scan, ScanKeys, ScanRow, StoredPath, ValueStats};
+use crate::unread::{UnreadValues, ARRAYS_MAX};
 use crate::{omission, time_text, ChartError, ChartService};
 
 const PAGE_ROWS: u32 = 1_000;
@@ -34,6 +35,7 @@ pub struct ShardReadings {
     readings: BTreeMap<RowKey, Vec<ShardReading>>,
     values: usize,
     pub omissions: Vec<ChartOmission>,
+    pub unread: UnreadValues,
 }
 
 struct ShardReading {
@@ -116,19 +118,37 @@ impl ShardReadings {
             let json = row.decoded.as_ref().map_or(&row.payload[..], String::as_bytes);
             let json = json.strip_prefix("\u{feff}".as_bytes()).unwrap_or(json);
             let Ok(body) = serde_json::from_slice::<Value>(json) else {
+                if !json.is_empty() {
+                    self.unread.undecodable.add(&row.device);
+                }
                 continue;
             };
             let mut readings = Vec::new();
             let mut add = |path: &[String], value: &Value| {
+                if value.get(0).is_some() && !path.is_empty() && self.unread.arrays.len() < ARRAYS_MAX {
+                    self.unread.arrays.insert(path.to_vec());
+                }
                 if let Some((value, path)) = number(value).and_then(|value| Some((value, self.position(path)?))) {
                     readings.push(ShardReading { time, path, value });
                 }
             };
             if selected.is_empty() {
                 visit_leaves(&mut Vec::new(), &body, &mut add);
+            } else if query.has_components {
+                // A component may also nest the field, and which components exist is not known yet.
+                visit_leaves(&mut Vec::new(), &body, &mut |path, value| {
+                    if !selected.iter().any(|it| it == path)
+                        && path.get(1..).is_some_and(|rest| selected.iter().any(|it| it == rest))
+                    {
+                        add(path, value);
+                    }
+                });
             }
             for path in &selected {
                 add(path, actors::expr::lookup(&body, path).unwrap_or(&Value::Null));
+            }
+            if body.is_array() && readings.is_empty() {
+                self.unread.lists.add(&row.device);
             }
             // Below feature level 3, only the property names the component.
             let named = row
@@ -157,7 +177,7 @@ impl ShardReadings {
         let mut rows = Vec::new();
         for (key, readings) in &self.readings {
             let line = match scan.keys {
-                ScanKeys::AllDevices => Some(0),
+                ScanKeys::AllDevices | ScanKeys::OneLine => Some(0),
                 ScanKeys::Devices(ids) => ids.contains(&key.device.as_str()).then_some(0),
                 ScanKeys::Lines(lines) => lines.get(key.device.as_str()).copied(),
             };
@@ -181,6 +201,7 @@ impl ShardReadings {
                     ..key.clone()
                 },
                 values: values.into_iter().collect(),
+                gaps: 0,
             }));
         }
         rows

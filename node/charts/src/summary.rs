@@ -13,8 +13,8 @@ const EXTREMES: usize = 5;
 
 pub struct FieldSummary<'a> {
     pub path: &'a [String],
-    /// Whether it also takes the components' fields of the same name, as a rule does.
-    includes_components: bool,
+    /// Whether its component sends values that are not nested, which rules also read without the component's name.
+    pub is_flat: bool,
     /// The selected devices that have numbers.
     pub devices: BTreeMap<&'a str, ValueStats>,
     /// By the name of the stream and sensor.
@@ -29,16 +29,10 @@ pub struct FieldSummary<'a> {
 
 impl<'a> FieldSummary<'a> {
     /// `rows` are those of a scan of `paths` by device.
-    pub fn new(
-        path: &'a [String],
-        includes_components: bool,
-        members: &ChartMembers,
-        paths: &[StoredPath],
-        rows: &'a [ScanRow],
-    ) -> Self {
+    pub fn new(path: &'a [String], members: &ChartMembers, paths: &[StoredPath], rows: &'a [ScanRow]) -> Self {
         let mut summary = Self {
             path,
-            includes_components,
+            is_flat: false,
             devices: BTreeMap::new(),
             sources: BTreeMap::new(),
             others: BTreeSet::new(),
@@ -57,6 +51,8 @@ impl<'a> FieldSummary<'a> {
                 continue;
             }
             summary.not_numbers += stats.not_numbers;
+            let mut stored = row.values.iter().map(|(position, _)| &paths[*position]);
+            summary.is_flat |= stored.any(|it| it.len() < path.len() && summary.has(&row.key.component, it));
             if stats.count > 0 {
                 let source = summary.source_of(&row.key);
                 let first = first_sources.entry(device).or_insert_with(|| source.clone());
@@ -73,7 +69,7 @@ impl<'a> FieldSummary<'a> {
 
     /// Whether the values at a stored path belong to the field.
     pub fn has(&self, component: &str, path: &[String]) -> bool {
-        has_values(self.path, component, path) || (self.includes_components && self.path == path)
+        has_values(self.path, component, path)
     }
 
     pub fn stats_in(&self, paths: &[StoredPath], row: &ScanRow) -> ValueStats {
@@ -86,13 +82,18 @@ impl<'a> FieldSummary<'a> {
         all
     }
 
-    /// A component that has its own values at the field's path. A rule on the field reads those too.
-    pub fn namesake<'r>(&self, paths: &[StoredPath], rows: &'r [ScanRow]) -> Option<&'r str> {
+    /// The components of the selected devices that have their own values at the field's path. Rules read those too.
+    pub fn namesakes<'r>(
+        &self,
+        members: &ChartMembers,
+        paths: &[StoredPath],
+        rows: &'r [ScanRow],
+    ) -> BTreeSet<&'r str> {
         let has_path = |row: &ScanRow| row.values.iter().any(|(position, _)| paths[*position] == self.path);
-        let row = rows
-            .iter()
-            .find(|row| has_path(row) && !self.has(&row.key.component, self.path))?;
-        Some(&row.key.component)
+        let rows = rows.iter().filter(|row| members.group(&row.key.device).is_some());
+        rows.filter(|row| has_path(row) && !self.has(&row.key.component, self.path))
+            .map(|row| row.key.component.as_str())
+            .collect()
     }
 
     /// Names the sensor and the stream of a row. Empty if it has neither.

@@ -83,6 +83,14 @@ fn a_component_is_never_mixed_into_the_field_of_the_same_name() {
     assert_eq!(values(&charts(json!({}), &rows)), "fan.t/=30 motor.t/=85 t/=4");
     let alarm = charts(json!({ "devices": ["a"], "fields": ["body.t"] }), &rows);
     assert_eq!(kinds(&alarm), [ChartOmissionKind::Lines]);
+    for (rows, expected) in [(&rows[..], "t/=4 fan.t/=30 motor.t/=85"), (&rows[1..2], "motor.t/=90")] {
+        let list = charts(
+            json!({ "devices": ["a"], "fields": ["body.t"], "components": true }),
+            rows,
+        );
+        assert_eq!((values(&list), kinds(&list)), (expected.to_owned(), Vec::new()));
+        assert_eq!(list.charts.last().unwrap().rule_path.as_deref(), Some("body.t"));
+    }
     let joined = [row("a", 1, &json!({ "heat": 4 })), of("hea", 90)];
     assert_eq!(values(&charts(json!({}), &joined)), "hea.t/=90 heat/=4");
     let sensors = [of("urn:dev:1:", 1), of("urn:dev:2:", 3)];
@@ -103,6 +111,21 @@ fn text_counts_if_it_is_a_number_and_is_reported_otherwise() {
     let list = charts(json!({}), &rows);
     assert_eq!(values(&list), "t/=2");
     assert_eq!(list.omissions[0].message, "Omitted as not numeric: 2 values.");
+}
+
+#[test]
+fn arrays_and_undecodable_payloads_are_reported_and_items_can_be_selected() {
+    let mut rows = Vec::from([json!({ "t": 1, "s": [7] }), json!([{ "t": 2 }]), json!(0)].map(|it| row("a", 1, &it)));
+    rows[2].payload = vec![0xff];
+    let messages = |list: ChartList| Vec::from_iter(list.omissions.into_iter().map(|it| it.message));
+    let expected = [
+        "Omitted as neither JSON nor decoded: 1 message, such as from a.",
+        "Omitted as arrays instead of objects: 1 message, such as from a.",
+        "Omitted as arrays: body.s. An item is a field such as body.s[0].",
+    ];
+    assert_eq!(messages(charts(json!({}), &rows)), expected);
+    let item = charts(json!({ "fields": ["body.s[0]"] }), &rows[..1]);
+    assert_eq!((values(&item), kinds(&item)), ("s[0]/=7".to_owned(), Vec::new()));
 }
 
 #[test]

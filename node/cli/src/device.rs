@@ -5,7 +5,7 @@ mod invoke;
 mod keys;
 mod list;
 mod rejected;
-mod series;
+pub mod series;
 mod target;
 mod trace;
 mod watch;

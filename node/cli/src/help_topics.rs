@@ -26,7 +26,7 @@ pub const TOPICS: &[(&str, &[&str])] = &[
     ("Feeds and routing", &["feed", "group", "route", "destination"]),
     (
         "SQL, archive and erasure",
-        &["sql", "dashboard", "archive", "retention", "erase"],
+        &["sql", "chart", "dashboard", "archive", "retention", "erase"],
     ),
     ("Rules and alarms", &["rule", "table", "alarm", "delivery"]),
     (

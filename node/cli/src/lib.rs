@@ -15,6 +15,7 @@ mod backup;
 mod ca;
 mod cert;
 mod chaos;
+mod chart;
 mod check;
 pub mod cluster;
 mod compliance;
@@ -217,6 +218,8 @@ enum CliCommand {
     /// Manage service level objectives
     #[command(subcommand, after_help = "Example:\n  holdfast slo put ingest.toml")]
     Slo(slo::SloCommand),
+    /// Aggregate telemetry by device, group and time, as the console's charts do
+    Chart(chart::ChartArgs),
     /// Manage the console's saved dashboards
     #[command(subcommand, after_help = "Example:\n  holdfast dashboard list")]
     Dashboard(dashboard::DashboardCommand),
@@ -414,7 +417,11 @@ fn dispatch(cli: Cli, program: NodeEntryPoints) -> Result<u8, CliError> {
     let format = cli.output;
     let output = match &cli.command {
         // These commands decide per subcommand whether CSV output is supported.
-        CliCommand::Job(_) | CliCommand::Device(_) | CliCommand::Usage(_) | CliCommand::Sql(_) => OutputMode::default(),
+        CliCommand::Job(_)
+        | CliCommand::Device(_)
+        | CliCommand::Usage(_)
+        | CliCommand::Sql(_)
+        | CliCommand::Chart(_) => OutputMode::default(),
         _ => format.plain()?,
     };
     match cli.command {
@@ -449,6 +456,7 @@ fn dispatch(cli: Cli, program: NodeEntryPoints) -> Result<u8, CliError> {
         CliCommand::Model(command) => block_on(model::run(command, output)),
         CliCommand::Usage(args) => block_on(usage::run(args, format)),
         CliCommand::Cost(args) => block_on(cost::run(*args, output)),
+        CliCommand::Chart(args) => block_on(chart::run(args, format)),
         CliCommand::Dashboard(command) => block_on(dashboard::run(command, output)),
         CliCommand::Slo(command) => block_on(slo::run(command, output)),
         CliCommand::Decoder(command) => block_on(decoder::run(command, output)),

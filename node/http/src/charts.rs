@@ -4,6 +4,7 @@ use actix_web::HttpResponse;
 use actors::expr::Expr;
 use node_api::charts::{ChartList, ChartRequest};
 use node_base::clock::now;
+use node_base::observe::metrics::names;
 use node_charts::{ChartError, ChartQuery, ChartRange, ChartService, DeviceSelection};
 
 use super::body::{HttpRequestBody, JSON};
@@ -35,7 +36,16 @@ pub async fn post(context: HttpRequestContext, body: HttpRequestBody) -> Result<
         sql: &services.sql,
     };
     context.reserve_page().await?;
-    Ok(HttpResponse::Ok().json(context.until_abandoned(service.query(&query)).await??))
+    let started = std::time::Instant::now();
+    let result = context.until_abandoned(service.query(&query)).await?;
+    let outcome = match &result {
+        Ok(_) => "ok",
+        Err(ChartError::TooLarge) => "too_large",
+        Err(_) => "failed",
+    };
+    metrics::counter!(names::CHART_QUERIES, "outcome" => outcome).increment(1);
+    metrics::histogram!(names::CHART_QUERY_SECONDS).record(started.elapsed().as_secs_f64());
+    Ok(HttpResponse::Ok().json(result?))
 }
 
 fn select_devices(context: &HttpRequestContext, request: &ChartRequest) -> Result<DeviceSelection, HttpProblem> {

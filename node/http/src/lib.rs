@@ -117,6 +117,7 @@ mod tokens;
 mod twin;
 mod uploads;
 mod usage;
+mod warnings;
 mod worker;
 
 #[cfg(test)]

@@ -79,7 +79,7 @@ pub async fn request_middleware(
             {
                 record_metrics(method.as_str(), route, response.status().as_u16(), started);
             }
-            crate::models::findings::add_warning_headers(&mut response);
+            crate::warnings::add_headers(&mut response);
             set_trace_headers(response.headers_mut(), &id, &trace);
             Ok(response.map_body(|_, body| TrackedResponseBody::new(body, served)))
         }

@@ -16,7 +16,7 @@ use super::respond::bad_param;
 
 #[utoipa::path(post, path = "/api/v1/sql", tag = "sql", operation_id = "querySql", params(SqlParams),
     request_body(content((SqlRequest = "application/json"), (String = "text/plain"))),
-    responses((status = 200, description = "The result. The deadline is `sql.timeout`; disconnecting cancels the query", content((SqlResult = "application/json"), (String = "text/csv"))),
+    responses((status = 200, description = "The result. The deadline is `sql.timeout`; disconnecting cancels the query. CSV has its notices in the header `Holdfast-Warning`", content((SqlResult = "application/json"), (String = "text/csv"))),
         (status = 422, description = "The query exceeded `sql.memory_bytes` or `sql.timeout`")))]
 pub async fn post(context: HttpRequestContext, body: HttpRequestBody) -> Result<HttpResponse, HttpProblem> {
     let is_csv = match params::<SqlParams>(&context.request)?.format.as_deref() {
@@ -26,13 +26,31 @@ pub async fn post(context: HttpRequestContext, body: HttpRequestBody) -> Result<
     };
     let request = parse_request(body)?;
     let query = context.data_services()?.sql.query(context.tenant, request);
-    let chunks = context.until_abandoned(query).await??;
-    let json = response_body(context, chunks);
+    let mut chunks = context.until_abandoned(query).await??;
+    // The first chunk is complete when the query returns, and starts with the line that has the notices.
+    let first = chunks.next().await;
+    if let Some(Ok(first)) = first.as_ref().filter(|_| is_csv) {
+        super::warnings::set(&context, notices(first).into_iter());
+    }
+    let json = response_body(context, futures::stream::iter(first).chain(chunks));
     Ok(if is_csv {
         HttpResponse::Ok().content_type(CSV).streaming(to_csv(Box::pin(json)))
     } else {
         HttpResponse::Ok().content_type(JSON).streaming(json)
     })
+}
+
+fn notices(json: &[u8]) -> Vec<String> {
+    let header = json.split_inclusive(|byte| *byte == b'\n').next().unwrap_or_default();
+    let mut all = Vec::new();
+    // The conversion to CSV reports an invalid line.
+    let _ = ResultReader::default().push(header, |line, _| {
+        if let ResultLine::Header { notices, .. } = line {
+            all = notices;
+        }
+        Ok::<(), IncompleteResult>(())
+    });
+    all
 }
 
 /// CSV has no end mark, so a result that is incomplete for any reason aborts the connection.

@@ -1,13 +1,18 @@
-//! Client methods for saved dashboards.
+//! Client methods for saved dashboards and the chart query.
 
 use reqwest::Method;
 
 use super::{escape, ApiClient, ApiResponse, ClientError};
+use crate::charts::{ChartList, ChartRequest};
 use crate::dashboards::{DashboardList, DashboardSpec, DashboardView};
 
 const PATH: &str = "/api/v1/dashboards";
 
 impl ApiClient {
+    pub async fn charts(&self, request: &ChartRequest) -> Result<ApiResponse<ChartList>, ClientError> {
+        self.send_as(Method::POST, "/api/v1/charts", Some(request)).await
+    }
+
     pub async fn list_dashboards(&self) -> Result<ApiResponse<DashboardList>, ClientError> {
         self.get_as(PATH).await
     }

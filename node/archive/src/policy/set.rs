@@ -15,6 +15,7 @@ use worker_protocol::file::FileDecoding;
 use worker_protocol::row::MessageRow;
 
 use super::{RetentionPolicy, DEFAULT, FOREVER};
+use crate::coverage::{ExpiringPolicy, MessageSelection};
 use crate::deletions::PolicyChange;
 
 /// The end of the year 9999. Query engines reject later times.
@@ -171,16 +172,30 @@ impl PolicySet {
         Some(self.at(policy)).filter(|policy| (time as u64).saturating_add(policy.history_keep_ms()) <= now_ms)
     }
 
-    /// The policies that keep nothing for `age_ms`, with their longest retention.
-    pub fn expiring_within(&self, age_ms: u64) -> Vec<(String, u64)> {
-        let longest = |policy: &RetentionPolicy| policy.rollups.values().copied().fold(policy.keep_ms, u64::max);
-        let expiring = self.policies.iter().filter(|policy| longest(policy) < age_ms);
-        expiring.map(|policy| (policy.name.clone(), longest(policy))).collect()
-    }
-
-    /// Whether a policy keeps its messages for less than `age_ms`.
-    pub fn expires_messages_within(&self, age_ms: u64) -> bool {
-        self.policies.iter().any(|policy| policy.keep_ms < age_ms)
+    /// The policies that may apply to the selection, and keep their messages for less than `age_ms`.
+    pub fn expiring_within(&self, age_ms: u64, selection: &MessageSelection<'_>) -> Vec<ExpiringPolicy> {
+        let mut candidates = Vec::from_iter(self.policies.iter().map(|policy| policy.keep_ms < age_ms));
+        let mut expiring = Vec::new();
+        for message in selection.messages() {
+            if !candidates.contains(&true) {
+                break;
+            }
+            for (policy, is_candidate) in self.policies.iter().zip(&mut candidates) {
+                // An error means that it depends on the message.
+                let applies = policy.condition.as_ref().map_or(Ok(true), |it| it.matches(&message));
+                if applies != Ok(false) && std::mem::take(is_candidate) {
+                    expiring.push(ExpiringPolicy {
+                        name: policy.name.clone(),
+                        condition: policy.condition.as_ref().map(ToString::to_string),
+                        keep_ms: policy.rollups.values().copied().fold(policy.keep_ms, u64::max),
+                    });
+                }
+                if applies == Ok(true) {
+                    break;
+                }
+            }
+        }
+        expiring
     }
 
     pub fn rollup_widths(&self) -> impl Iterator<Item = u64> + '_ {

@@ -203,6 +203,10 @@ metrics_table! {
         "Disk space of SQL result rows that wait for their clients.";
     SQL_READ_BYTES Counter "holdfast_sql_read_bytes_total" [] "bytes"
         "Archive bytes read by SQL queries.";
+    CHART_QUERIES Counter "holdfast_chart_queries_total" ["outcome"] "queries"
+        "Chart queries by outcome: ok, too_large or failed.";
+    CHART_QUERY_SECONDS Histogram "holdfast_chart_query_seconds" [] "seconds"
+        "Duration of chart queries.";
     POSTGRES_CONNECTIONS Gauge "holdfast_postgres_connections" [] "connections"
         "Open PostgreSQL protocol connections.";
     TEST_RUNS Gauge "holdfast_test_runs" ["state"] "runs"

@@ -93,6 +93,15 @@ impl TelemetryColumns {
         coalesce(&sources).unwrap_or_else(|| parsed(&self.payload_text(field)))
     }
 
+    /// The decoded payload, or else the payload, as text without a byte order mark.
+    pub fn document_sql(&self) -> String {
+        let decoded = self.schema.columns.iter().find(|it| it.field == FieldKey::decoded());
+        let payload = "ltrim(CAST(t.payload AS text), chr(65279))";
+        decoded.map_or(payload.to_owned(), |it| {
+            format!("coalesce(t.{}, {payload})", quoted_name(&it.name))
+        })
+    }
+
     fn of<'a>(&'a self, path: &'a [String]) -> impl Iterator<Item = &'a FieldColumn> {
         self.schema
             .columns
@@ -152,7 +161,7 @@ fn is_subscript(step: &str) -> bool {
     index.is_some_and(|index| index.parse::<i32>().is_ok())
 }
 
-fn json_path(path: &[String]) -> String {
+pub fn json_path(path: &[String]) -> String {
     let mut text = format_path(&[]);
     for step in path {
         if is_subscript(step) {

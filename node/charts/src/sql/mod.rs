@@ -2,18 +2,20 @@
 
 mod columns;
 mod statement;
+mod unread;
 
 use actors::id::TenantId;
 use actors::level::Level;
 use futures::TryStreamExt as _;
 use node_api::charts::{ChartOmission, ChartOmissionKind};
 use node_api::sql::SqlRequest;
-use node_archive::{RangeCoverage, TableSnapshot};
+use node_archive::{MessageSelection, RangeCoverage, TableSnapshot};
 use node_sql::{SqlErrorKind, SqlService};
 use serde_json::Value;
 
 use self::columns::TelemetryColumns;
 use self::statement::{PathAggregates, ScanStatement};
+use crate::members::ChartMembers;
 use crate::query::ChartQuery;
 use crate::scan::{Scan, ScanPiece, ScanRow, CELLS_MAX};
 use crate::{counted, duration_text, omission, ChartError, ChartService};
@@ -31,7 +33,11 @@ pub struct SqlSource<'a> {
 }
 
 impl<'a> SqlSource<'a> {
-    pub async fn open(service: ChartService<'a>, query: &'a ChartQuery) -> Result<Self, ChartError> {
+    pub async fn open(
+        service: ChartService<'a>,
+        query: &'a ChartQuery,
+        members: &ChartMembers,
+    ) -> Result<Self, ChartError> {
         let tenant = service.client.tenant;
         // This gives columns to the fields of messages that are not archived yet.
         let discovery = SqlRequest {
@@ -40,7 +46,11 @@ impl<'a> SqlSource<'a> {
         };
         read_rows(service.sql, tenant, discovery, |_| Ok(())).await?;
         let snapshot = service.archive.snapshot(tenant).await?;
-        let coverage = snapshot.coverage(query.times());
+        let selection = MessageSelection {
+            devices: (!members.includes_all).then(|| members.groups.keys().map(String::as_str).collect()),
+            stream: query.stream.as_deref(),
+        };
+        let coverage = snapshot.coverage(query.times(), &selection);
         let is_old_level = service.client.backend.level() < Level::STABLE_FIELDS;
         Ok(Self {
             sql: service.sql,
@@ -117,10 +127,14 @@ fn history_omissions(snapshot: &TableSnapshot, coverage: &RangeCoverage) -> Vec<
     if !snapshot.has_archive() {
         messages.push("This node has no archive, so readings that the shards no longer retain are missing.".to_owned());
     }
-    for (policy, keep_ms) in &coverage.expiring_policies {
-        let keep = duration_text(*keep_ms as i64);
+    for policy in &coverage.expiring_policies {
+        let (name, keep) = (&policy.name, duration_text(policy.keep_ms as i64));
+        let readings = policy
+            .condition
+            .as_ref()
+            .map_or("its readings".to_owned(), |it| format!("readings with {it}"));
         messages.push(format!(
-            "The retention policy {policy} keeps its readings for {keep}, so older ones have expired."
+            "The retention policy {name} keeps {readings} for {keep}, so older ones have expired."
         ));
     }
     if let rows @ 1.. = snapshot.undecoded_rows() {

@@ -1,5 +1,7 @@
 //! Writes the SQL of a scan, and reads its rows.
 
+use std::ops::Range;
+
 use actors::time_zone::TimeZone;
 use node_api::charts::ChartTime;
 use node_api::sql::SqlRequest;
@@ -15,8 +17,8 @@ use crate::time_text;
 
 /// Up to this many devices are also listed in the condition, so that the engine skips the others' files and shards.
 const LISTED_DEVICES_MAX: usize = 64;
-/// The key, the component, the stream and the bucket.
-const KEY_COLUMNS: usize = 4;
+/// The key, the component, the stream, the bucket and the number of messages.
+const FIXED_COLUMNS: usize = 5;
 
 /// The columns of the result for one path.
 pub struct PathAggregates {
@@ -134,6 +136,7 @@ impl ScanStatement<'_> {
             ScanKeys::AllDevices => ("t.device", None),
             ScanKeys::Devices(ids) => ("t.device", Some(ids.iter().map(|id| (*id, 0)).collect())),
             ScanKeys::Lines(lines) => ("m.line", Some(lines.clone())),
+            ScanKeys::OneLine => ("", None),
         };
         let mut join = String::new();
         if let Some(devices) = devices {
@@ -144,8 +147,11 @@ impl ScanStatement<'_> {
             }
             if !is_listed || key == "m.line" {
                 let members = parameter(json!(devices).to_string());
+                // The limit tells the engine that this side is small, so that it does not repartition the readings.
                 join = format!(
-                    "(SELECT key AS id, CAST(value AS int) AS line FROM json_each_text(CAST({members} AS json))) m JOIN "
+                    "(SELECT key AS id, CAST(value AS int) AS line FROM json_each_text(CAST({members} AS json)) \
+                     LIMIT {}) m JOIN ",
+                    devices.len()
                 );
             }
         }
@@ -166,14 +172,16 @@ impl ScanStatement<'_> {
         });
         let has_streams = self.scan.buckets.is_none() || key == "t.device";
         let keys = [
-            Some(key.to_owned()),
+            (!key.is_empty()).then(|| key.to_owned()),
             component.as_ref().map(|_| "t.part".to_owned()),
             has_streams.then(|| "t.stream".to_owned()),
             self.scan.buckets.map(bucket_start),
         ];
         let groups = (1..).zip(&keys).filter(|(_, key)| key.is_some());
         let groups = Vec::from_iter(groups.map(|(number, _)| number.to_string())).join(", ");
+        let has_gaps = key == "t.device" && self.scan.buckets.is_none() && self.piece.rollup_ms.is_none();
         let keys = keys.iter().map(|key| key.as_deref().unwrap_or("0"));
+        let keys = keys.chain([if has_gaps { "count(*)" } else { "0" }]);
         let outputs = self.paths.iter().flat_map(|path| &path.outputs);
         let outputs = keys.chain(outputs.map(|(_, output)| output.as_str())).zip(0..);
         let outputs = Vec::from_iter(outputs.map(|(output, number)| format!("{output} AS c{number}"))).join(", ");
@@ -190,9 +198,9 @@ impl ScanStatement<'_> {
         }
     }
 
-    /// `None` for a row without values.
+    /// `None` for a row without values or gaps.
     pub fn read_row(&self, cells: &[Value]) -> Option<ScanRow> {
-        let (keys, mut cells) = (cells.get(..KEY_COLUMNS)?, cells[KEY_COLUMNS..].iter());
+        let (keys, mut cells) = (cells.get(..FIXED_COLUMNS)?, cells[FIXED_COLUMNS..].iter());
         let text = |cell: &Value| cell.as_str().unwrap_or_default().to_owned();
         let time = |cell: &Value| Some(rfc3339::parse(cell.as_str()?)?.0 as i64);
         let mut values = Vec::new();
@@ -223,23 +231,20 @@ impl ScanStatement<'_> {
             stream: text(&keys[2]),
             bucket: bucket.map_or(0, |(buckets, time)| buckets.index_of(time)),
         };
-        (!values.is_empty()).then_some(ScanRow { key, values })
+        let counts = values.iter().map(|(_, stats)| stats.count + stats.not_numbers);
+        let gaps = keys[4].as_u64().unwrap_or(0).saturating_sub(counts.max().unwrap_or(0));
+        (!values.is_empty() || gaps > 0).then_some(ScanRow { key, values, gaps })
     }
 
     fn range_conditions(&self) -> Vec<String> {
-        let (start, end) = (self.piece.times.start, self.piece.times.end);
-        let within = |column: &str| format!("{column} >= '{}' AND {column} < '{}'", time_text(start), time_text(end));
-        match (self.piece.rollup_ms, self.query.time) {
-            (Some(_), _) => {
-                let fields = Vec::from_iter(self.paths.iter().map(|path| path.rollup_field.as_str()));
-                vec![within("t.bucket"), format!("t.field IN ({})", fields.join(", "))]
-            }
-            (None, ChartTime::Device) => vec![within("t.time")],
-            (None, ChartTime::Stored) => {
-                let skips_files = format!("t.time < '{}'", time_text(end + CLOCK_AHEAD_MS));
-                vec![within("t.enqueued_at"), skips_files]
-            }
+        if self.piece.rollup_ms.is_none() {
+            return message_conditions(self.query, &self.piece.times);
         }
+        let fields = Vec::from_iter(self.paths.iter().map(|path| path.rollup_field.as_str()));
+        vec![
+            within("t.bucket", &self.piece.times),
+            format!("t.field IN ({})", fields.join(", ")),
+        ]
     }
 
     /// The table, and the columns that are read from it.
@@ -259,6 +264,25 @@ impl ScanStatement<'_> {
         inputs.extend(self.paths.iter().flat_map(|path| path.inputs.clone()));
         (table, inputs)
     }
+}
+
+/// Selects the messages of a time range in `telemetry t`.
+pub fn message_conditions(query: &ChartQuery, times: &Range<i64>) -> Vec<String> {
+    match query.time {
+        ChartTime::Device => vec![within("t.time", times)],
+        ChartTime::Stored => {
+            let skips_files = format!("t.time < '{}'", time_text(times.end + CLOCK_AHEAD_MS));
+            vec![within("t.enqueued_at", times), skips_files]
+        }
+    }
+}
+
+fn within(column: &str, times: &Range<i64>) -> String {
+    format!(
+        "{column} >= '{}' AND {column} < '{}'",
+        time_text(times.start),
+        time_text(times.end)
+    )
 }
 
 fn bucket_start(buckets: &ChartBuckets) -> String {

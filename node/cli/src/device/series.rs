@@ -132,7 +132,7 @@ impl SeriesArgs {
 }
 
 /// Formats a number with at most three decimals.
-fn format_rounded(value: &Value) -> String {
+pub fn format_rounded(value: &Value) -> String {
     match value.as_f64().filter(|_| !value.is_u64()) {
         Some(number) => format!("{number:.3}")
             .trim_end_matches('0')
