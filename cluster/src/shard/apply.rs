@@ -137,7 +137,7 @@ impl ShardApply {
         let (index, late_deliveries) = (&self.index, &self.late_deliveries);
         // Both stamps of a replicated tenant must count the same items, whenever each enabled metering.
         let is_metered = metering.is_enabled || logs.get(item.key.tenant).is_some();
-        let mut ledger = is_metered
+        let ledger = is_metered
             .then(|| metering.ledger((item.key.tenant, &*census), store, space))
             .transpose()?;
         let mut active = None;
@@ -155,7 +155,7 @@ impl ShardApply {
                 if before != cached.state.registration.is_some() && item.key.device.is_device() {
                     census.count(item.key.tenant, before, !before);
                 }
-                if let Some(ledger) = ledger.as_deref_mut().filter(|_| outcome == ItemOutcome::Applied) {
+                if let Some(ledger) = ledger.filter(|_| outcome == ItemOutcome::Applied) {
                     metering::count(item, (telemetry, &cached.state), &mut cached.usage, ledger, rows);
                     ledger.set_registered(census.of(item.key.tenant));
                     let is_active = metering::is_activity(item) && cached.state.registration.is_some();

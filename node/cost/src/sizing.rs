@@ -28,6 +28,9 @@ const FIXED_DISK_BYTES: f64 = 4.0 * GB;
 pub const BYTES_PER_MESSAGE_COST: f64 = 4096.0;
 /// Expired data that waits for a trim or a compaction, as a share of the retained data. Measured on an aged cluster.
 const EXPIRED_SHARE: f64 = 0.25;
+/// A node runs one compaction, and another for each 64 GiB of disk. Each writes up to 1 GiB before it deletes its input.
+const COMPACTION_BYTES: f64 = (1u64 << 30) as f64;
+const COMPACTION_DISK_SHARE: f64 = 1.0 / 64.0;
 /// Memory of an aged node beyond the block cache that a short benchmark does not reach.
 const AGED_MEMORY_BYTES: f64 = 30e6;
 /// A device that sends this much per second or per message shares its stored payloads with the feed.
@@ -52,6 +55,8 @@ pub struct ClusterSize {
     pub disk_bytes_per_node: u64,
     /// Expected values at the average load. Unless named per node, they are sums over all nodes.
     pub data_bytes: u64,
+    /// While one node compacts, and so stores some of its data twice.
+    pub peak_data_bytes: u64,
     /// Until the first data expires.
     pub data_growth_bytes_per_sec: f64,
     pub cpu_cores: f64,
@@ -115,13 +120,15 @@ impl SizingModel<'_> {
             REPLICAS * (load.messages_per_sec * row(machine.telemetry_row_bytes) + feed_growth);
         // Expiry reads what was written, so the cache fills even without queries.
         let cache_bytes = AGED_MEMORY_BYTES + block_cache_bytes.min(data_growth_bytes_per_sec * MONTH_SECS / nodes);
+        let disk_bytes = (data_bytes / (nodes - 1.0).max(REPLICAS) + FIXED_DISK_BYTES) / UTILIZATION_MAX;
+        let compaction_bytes = (data_bytes / nodes).min(COMPACTION_BYTES.max(disk_bytes * COMPACTION_DISK_SHARE));
         ClusterSize {
             nodes: nodes as u64,
             limit,
             demand,
-            disk_bytes_per_node: ((data_bytes / (nodes - 1.0).max(REPLICAS) + FIXED_DISK_BYTES) / UTILIZATION_MAX)
-                as u64,
+            disk_bytes_per_node: disk_bytes as u64,
             data_bytes: data_bytes as u64,
+            peak_data_bytes: (data_bytes + compaction_bytes) as u64,
             data_growth_bytes_per_sec,
             cpu_cores: expected.cpu_cores * nodes / REPLICAS,
             memory_bytes_per_node: (expected.memory_bytes_per_node - measured_bytes

@@ -107,6 +107,16 @@ fn a_cluster_carries_its_load_with_one_node_down() {
 }
 
 #[test]
+fn a_disk_has_room_for_its_compactions() {
+    for (devices, growth) in [(10.0, 1.3..1.4), (1e6, 1.0..1.01)] {
+        let size = forecast(fleet(devices, 1440.0), MONTH_SECS).months.remove(0).size;
+        assert!(growth.contains(&(size.peak_data_bytes as f64 / size.data_bytes as f64)));
+        let compacting = size.data_bytes / size.nodes + size.peak_data_bytes - size.data_bytes;
+        assert!(compacting < size.disk_bytes_per_node * 3 / 4);
+    }
+}
+
+#[test]
 fn a_fleet_report_is_used_up_to_its_maximum_with_expiry() {
     let read = |maximum: f64| {
         let row = |name: &str, median: f64| serde_json::json!({ "name": name, "who": "holdfast", "median": median });
