@@ -802,6 +802,19 @@ groups:
           summary: "Messages of tenant {{ $labels.tenant }} keep contradicting {{ $labels.model }}"
           runbook: docs/operations.md#holdfastmodelmismatches
 
+      - alert: HoldfastWritesContradictModel
+        # The series starts at 1, so increase() alone would miss the first write.
+        expr: |
+          sum by (job, tenant, model) (
+            increase(holdfast_model_reported_writes_total[1h]) > 0
+            or (holdfast_model_reported_writes_total unless holdfast_model_reported_writes_total offset 1h)
+          )
+        for: 0s
+        labels: { severity: ticket }
+        annotations:
+          summary: "Tenant {{ $labels.tenant }} sends its devices values or commands that contradict {{ $labels.model }}"
+          runbook: docs/operations.md#holdfastwritescontradictmodel
+
       - alert: HoldfastConfigRefused
         expr: increase(holdfast_config_reloads_total{result="refused"}[15m]) > 0
         for: 0s

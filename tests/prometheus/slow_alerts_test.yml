@@ -771,6 +771,23 @@ tests:
               summary: Messages of tenant acme keep contradicting pump
               runbook: docs/operations.md#holdfastmodelmismatches
 
+  - name: the first reported write alerts for an hour
+    interval: 1m
+    input_series:
+      - series: 'holdfast_model_reported_writes_total{job="eu", tenant="acme", model="pump"}'
+        values: '_x10 1x80'
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: HoldfastWritesContradictModel
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: eu, tenant: acme, model: pump }
+            exp_annotations:
+              summary: Tenant acme sends its devices values or commands that contradict pump
+              runbook: docs/operations.md#holdfastwritescontradictmodel
+      - eval_time: 80m
+        alertname: HoldfastWritesContradictModel
+        exp_alerts: []
+
   - name: quotas and error budgets
     interval: 1m
     input_series:
