@@ -188,7 +188,7 @@ def markers(cluster: Stamp, _: Stamp) -> None:
     parts = [{"@type": "Component", "name": name, "schema": it} for name, it in (("a", motor), ("b", motor["@id"]))]
     model = {"@context": "dtmi:dtdl:context;3", "@id": "dtmi:acme:Mill;1", "@type": "Interface", "contents": parts}
     cluster.run("model", "put", cluster.scratch("mill.json", json.dumps(model)))
-    devices = {name: Device(cluster, name, cluster.result("device", "create", name)["key"]) for name in ("mill", "x")}
+    devices = {name: Device(cluster, name, "") for name in ("mill", "x")}
 
     def receives(component: str, value: int) -> None:
         for name, marker in (("mill", {"__t": "c"}), ("x", {})):
