@@ -69,6 +69,31 @@ async function deviceInAlarm(page) {
   await assertAccessibleAtBothWidths(page);
 }
 
+// The rule on body.t also reads the messages of components and SenML sensors.
+async function alarmsOfComponentsAndGroups(page) {
+  const marked = async (expected) => {
+    await page.locator('.readings > div').filter({ hasText: 'in alarm' }).first().waitFor();
+    await eventually('the marks', async () => String(await page.locator('.readings > div').filter({ hasText: 'in alarm' }).locator('dt').allTextContents()) === expected);
+  };
+  await api('POST', 'device-imports', { devices: [{ id: 'room', tags: { hall: 'east' } }, { id: 'rack' }] });
+  await api('PUT', 'rules/hall', { per: 'tags.hall', window: { tumbling: '1s' }, raise: 'count() > 0', latch: true });
+  await api('POST', 'devices/room/telemetry/batch', [{ body: { t: 4 } }, { body: { t: 90 }, properties: { '$.sub': 'motor' } }]);
+  const sensors = [['a', 20, 'idle'], ['b', 95, 'busy']];
+  const pack = sensors.flatMap(([name, v, vs]) => [{ bn: `urn:${name}:`, n: 't', u: 'Cel', v }, { n: 'mode', vs }]);
+  await api('POST', 'devices/rack/telemetry/batch', [{ body: pack, content_type: 'application/senml+json' }]);
+  await go(page, 'devices/rack', 'rack');
+  await marked('t (urn:b:)');
+  await reading(page, 't (urn:a:)').getByText('20 °C').waitFor();
+  await reading(page, 'mode (urn:b:)').getByText('busy').waitFor();
+  await go(page, 'devices/room', 'room');
+  await marked('motor.t');
+  await region(page, 'Open alarms').getByText('on the group east').waitFor();
+  await region(page, 'Open alarms').getByRole('link', { name: 'hot' }).click();
+  await page.getByRole('slider', { name: 'body.motor.t' }).waitFor();
+  assert.equal(await page.getByRole('figure').count(), 1);
+  assert.deepEqual((await api('GET', 'alarms?device=rack&groups=true')).items.map(({ rule }) => rule), ['hot']);
+}
+
 async function silentDeviceWithRefusals(page) {
   await api('POST', 'device-imports', { devices: [{ id: 'meter' }] });
   await api('POST', 'devices/meter/telemetry/batch', [{ body: { kwh: 1234567.25 }, device_time: ago(3 * DAY_MS) }]);
@@ -119,7 +144,7 @@ async function csvRoundTrip(page) {
 run({
   async overview() {
     const page = await signIn();
-    for (const step of [healthyDevice, deviceInAlarm, silentDeviceWithRefusals, partsFailAlone, csvRoundTrip]) await step(page);
+    for (const step of [healthyDevice, deviceInAlarm, alarmsOfComponentsAndGroups, silentDeviceWithRefusals, partsFailAlone, csvRoundTrip]) await step(page);
     assert.deepEqual(page.errors, []);
   },
 });

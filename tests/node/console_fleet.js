@@ -14,6 +14,8 @@ const MARKUP = "<img src=x>'; $__timeFrom()";
 const HOUR_MS = 3_600_000;
 const MODEL = 'dtmi:acme:Pump;1';
 const FIELD = 'Bearing temperature (°C)';
+const OLD_FORM = { model: '', field: 't."t"', aggregate: 'avg', group: '', latitude: '', longitude: '' };
+const OLD_SOURCE = 'FROM telemetry t\nWHERE $__timeFilter(t.time) AND t."t" IS NOT NULL';
 const LOAD_TEST_TIMEOUT_MS = 120_000;
 
 const holdfast = (args, input) => execFileSync(process.env.HOLDFAST_BIN, [...args, '--dir', path.dirname(file)], { input, encoding: 'utf8' });
@@ -117,21 +119,29 @@ async function filtersAndLimits(page) {
   const panels = [
     { title: 'many', type: 'time_series', query: many },
     { title: 'highest', type: 'single_value', query: 'WITH own AS (SELECT t FROM telemetry) SELECT max(t) FROM own' },
-    // As an earlier release saved it.
-    { title: 'old', type: 'single_value', query: 'SELECT min(t."t") FROM telemetry t', form: { model: '', field: 't."t"', aggregate: 'min', group: '', latitude: '', longitude: '' } },
+    // As an earlier release saved them. The SQL of the first was edited afterwards.
+    { title: 'old', type: 'single_value', query: 'SELECT min(t."t") FROM telemetry t', form: { ...OLD_FORM, aggregate: 'max' } },
+    { title: 'old sum', type: 'single_value', query: `SELECT sum(t."t") AS sum\n${OLD_SOURCE}`, form: { ...OLD_FORM, aggregate: 'sum' } },
+    { title: 'old lines', type: 'time_series', query: `SELECT $__timeGroup(t.time, $__interval) AS time, coalesce(t.device, '(not set)') AS metric, avg(t."t") AS avg\n${OLD_SOURCE}\nGROUP BY 1, 2 ORDER BY 1`, form: { ...OLD_FORM, group: 't.device' } },
+    { title: 'messages', type: 'single_value', query: 'SELECT count(*) FROM usage' },
   ];
   await api('PUT', 'dashboards/totals', { title: 'Totals', panels });
+  const queries = [];
+  page.on('request', (request) => request.url().endsWith('/sql') && queries.push(request.postData()));
   await go(page, 'dashboards/totals', 'Totals');
   await click(page, 'Add panel');
   await page.getByLabel('Title').fill('total');
   for (const [name, value] of Object.entries({ Type: 'single_value', Model: MODEL, Field: FIELD, Aggregate: 'Sum' })) await choose(dialog(page), name, value);
   await click(page, 'Save');
   const shows = (values) => Promise.all(Object.entries(values).map(([title, value]) => region(page, title).getByText(value, { exact: true }).waitFor()));
-  await shows({ total: '120', highest: '999', old: '10', many: 'Only the 16 of 100 lines with the highest values are shown.' });
+  await shows({ total: '120', highest: '999', old: '10', 'old sum': '3,387', many: 'Only the 16 of 100 lines with the highest values are shown.' });
   await region(page, 'many').getByRole('button', { name: 'l100 100' }).waitFor();
+  await region(page, 'old lines').getByRole('button', { name: 'p-2 40' }).waitFor();
+  assert.deepEqual(queries.filter((query) => query.includes('IS NOT NULL')), [], 'the chart query draws the forms of an earlier release');
   await choose(page, 'Filter', 'tags.site');
   await choose(page, 'tags.site', MARKUP);
-  await shows({ total: '70', highest: '70', old: '70' });
+  await shows({ total: '70', highest: '70', old: '70', 'old sum': '210' });
+  await region(page, 'messages').getByText('The filters do not apply').waitFor();
   await go(page, `dashboards/model/${MODEL}?tags.site=north&by=none`, 'Pump');
   await page.getByRole('button', { name: 'average 20 °C' }).waitFor();
   await page.getByText('2 positions').waitFor();

@@ -1,5 +1,6 @@
 """Charts agree with an independent computation, whether the readings are in shards, in the archive or in rollups."""
 
+import os
 import shutil
 import sys
 from collections import defaultdict
@@ -142,6 +143,47 @@ def short_retention(cluster: Stamp, _: Stamp) -> None:
         assert (values(device), kinds(device)) == ({"t/": 2, "volt/": 3.5}, []), device
 
 
+def omissions(cluster: Stamp, _: Stamp) -> None:
+    cluster.create(shards=1)
+    policy = {"where": "device LIKE 'lab-%'", "keep": "1d"}
+    api(cluster, "PUT", "retention-policies/lab?confirm=true", policy)
+    store(cluster, "a", [{"t": 1, "samples": [7, 8]}, [{"t": 2}], {"rh": 3}])
+    cluster.request("POST", "/api/v1/devices/a/telemetry/batch", [{"body_base64": "/wA="}])
+    store(cluster, "lab-1", [{"t": 5}])
+    for _step in range(2):
+        for request, expected in [
+            ({"devices": ["a"]}, ["arrays", "arrays", "undecodable"]),
+            ({"where": "id = 'a'", "fields": ["body.t"]}, ["arrays", "undecodable"]),
+            ({"devices": ["lab-1"]}, ["history"]),
+            ({"fields": ["body.samples"]}, ["arrays", "arrays", "history", "undecodable"]),
+        ]:
+            result = charts(cluster, **request, **{"from": "-7d"})
+            assert kinds(result) == expected, (request, result["omissions"])
+        assert values(charts(cluster, fields=["body.samples[1]"])) == {"samples[1]/": 8}
+        api(cluster, "POST", "archive/flush")
+    store(cluster, "a", [{"t": "n/a"}])
+    printed = cluster.run("chart", "--field", "body.t", "--aggregate", "sum", "--output", "csv")
+    assert ",6.0," in printed, printed
+    assert cluster.metric("holdfast_chart_queries_total") == 11
+    download = cluster.send("POST", "/api/v1/sql?format=csv", {"query": "SELECT t FROM telemetry"})
+    assert "t_text" in download.headers["Holdfast-Warning"]
+
+
+def released_files(cluster: Stamp, _: Stamp) -> None:
+    """Without a model, the files of the previous release keep naming a component only in a property."""
+    binary, cluster.binary = cluster.binary, os.environ["HOLDFAST_RELEASED_BIN"]
+    cluster.create(shards=1)
+    store(cluster, "a", [{"t": 4}])
+    store(cluster, "a", [{"t": 90}], properties={"$.sub": "motor"})
+    api(cluster, "POST", "archive/flush")
+    cluster.binary = binary
+    for step in ("--force", "--finish"):
+        cluster.run("cluster", "upgrade", step)
+        assert values(charts(cluster)) == {"t/": 4, "motor.t/": 90}, step
+    api(cluster, "POST", "archive/compact")
+    assert values(charts(cluster, fields=["body.t"], components=True)) == {"t/": 4, "motor.t/": 90}
+
+
 def without_worker(cluster: Stamp, _: Stamp) -> None:
     alone = cluster.directory.parent / "holdfast"
     try:
@@ -157,4 +199,4 @@ def without_worker(cluster: Stamp, _: Stamp) -> None:
 
 
 if __name__ == "__main__":
-    run_scenario([fields, history, short_retention, without_worker], sys.argv[1:])
+    run_scenario([fields, history, short_retention, omissions, released_files, without_worker], sys.argv[1:])

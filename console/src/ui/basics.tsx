@@ -116,7 +116,7 @@ export function View({ title, headerActions, tools, apiRequest, command, problem
   );
 }
 
-/** The last warning about an accepted write. It stays in view, because the form may be far down the page. */
+/** The last warning about an accepted write or a download. It stays in view, because the form may be far down the page. */
 function WriteWarning() {
   const [text, setText] = useState('');
   useEffect(() => {

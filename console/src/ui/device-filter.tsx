@@ -34,7 +34,7 @@ const SAMPLE = 50;
 const DEPTH = 4;
 const SUGGESTIONS_MAX = 12;
 
-const quoted = (name: string) => (/^[A-Za-z_]\w*$/.test(name) ? name : `"${name.replaceAll('"', '""')}"`);
+export const quoted = (name: string) => (/^[A-Za-z_]\w*$/.test(name) ? name : `"${name.replaceAll('"', '""')}"`);
 
 /** The paths of all non-object values in a document. */
 export function leaves(value: Json, path: string, depth = DEPTH): string[] {

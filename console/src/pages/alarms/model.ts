@@ -5,6 +5,7 @@ import type { Alarm } from '../../api/types';
 import { short } from '../../format';
 import { to } from '../../route';
 import type { Tone } from '../../ui/basics';
+import { quoted } from '../../ui/device-filter';
 
 export const severityTone = (severity: string): Tone =>
   severity === 'critical' ? 'bad' : severity === 'warning' ? 'warn' : 'busy';
@@ -28,3 +29,15 @@ const FIELD = /\bbody\b(?:\.\w+|\."[^"]+"|\[[^\]]+\])*/g;
 
 /** The telemetry fields that the expressions read. */
 export const fieldsIn = (expressions: (string | undefined)[]) => [...new Set(expressions.join(' ').match(FIELD))];
+
+/** The model component or SenML sensor whose reading raised the alarm, if the rule's paths do not name it. */
+export const componentOf = ({ values: { component } }: Alarm) => (typeof component === 'string' ? component : undefined);
+
+/** Whether a component is that of a model, and not a SenML base name. */
+export const isPart = (component: string) => /^[^:/]*[A-Za-z0-9]$/.test(component);
+
+/** The path by which charts name a field that the component sent. */
+export function inComponent(path: string, component: string): string {
+  const start = `body.${quoted(component)}`;
+  return path.startsWith(`${start}.`) ? path : start + path.slice('body'.length);
+}

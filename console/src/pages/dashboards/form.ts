@@ -47,7 +47,7 @@ const signature = (sql: string) => `-- form ${Array.from(sql.trim()).reduce((has
 
 export const withoutSignature = (query: string) => query.replace(/^-- form \w+\n/, '');
 
-/** The form, unless the SQL was edited afterwards or is from an earlier release. Such a panel runs its SQL. */
+/** The form, unless the SQL was edited afterwards or is from an earlier release. */
 export const formOf = ({ form, query }: DashboardPanel) => (query.startsWith(`${signature(withoutSignature(query))}\n`) ? (form ?? undefined) : undefined);
 
 /** `expressions` has the SQL of each telemetry path, from a chart query. */

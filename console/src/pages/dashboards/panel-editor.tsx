@@ -10,7 +10,8 @@ import { ErrorMessage, Field, FormDialog, formValue, Select } from '../../ui/bas
 import { SqlEditor } from '../sql/editor';
 import { PANEL_TYPES } from '../sql/result';
 import { ANY_MODEL, NO_MODEL, useTwinPaths } from './fleet-twins';
-import { AGGREGATES, EMPTY_FORM, formOf, formPanel, isComplete, resolveForm, withoutSignature } from './form';
+import { AGGREGATES, EMPTY_FORM, formPanel, isComplete, resolveForm, withoutSignature } from './form';
+import { usePanelForm } from './old-form';
 import { PanelView } from './panel';
 import { TitleField } from './store';
 
@@ -28,10 +29,15 @@ interface Props {
   close: () => void;
 }
 
-export function PanelEditor({ panel: initial = NEW_PANEL, range, save, close }: Props) {
+export function PanelEditor({ panel = NEW_PANEL, ...props }: Props) {
+  const { form, isLoading } = usePanelForm(panel);
+  return isLoading ? null : <PanelDialog initial={panel} initialForm={form} {...props} />;
+}
+
+function PanelDialog({ initial, initialForm, range, save, close }: Omit<Props, 'panel'> & { initial: DashboardPanel; initialForm?: PanelForm }) {
   const [draft, setDraft] = useState(initial);
-  const [form, setForm] = useState(formOf(initial) ?? EMPTY_FORM);
-  const [isForm, setIsForm] = useState(initial === NEW_PANEL || formOf(initial) !== undefined);
+  const [form, setForm] = useState(initialForm ?? EMPTY_FORM);
+  const [isForm, setIsForm] = useState(initial === NEW_PANEL || initialForm !== undefined);
   const [previewed, setPreviewed] = useState(initial.query);
   const change = (changes: Partial<DashboardPanel>) => setDraft((current) => ({ ...current, ...changes }));
   const { query } = draft;

@@ -12,6 +12,7 @@ import { Chart } from '../../ui/chart';
 import { chartLines } from '../../ui/lines';
 import { QueryResultView } from '../sql/result';
 import { AGGREGATES, formOf, formRequest } from './form';
+import { usePanelForm } from './old-form';
 import { usePanelSql } from './panel-sql';
 import { tagCondition, useTagFilters } from './tag-filter';
 
@@ -21,12 +22,12 @@ interface Props {
 }
 
 export function PanelView({ panel, range, children }: Props & { children?: ReactNode }) {
-  const form = formOf(panel);
+  const { form, isLoading } = usePanelForm(panel);
   const query = form && formRequest(panel.type, form);
   return (
     <div className={`dashboard-panel type-${panel.type}`} style={{ gridColumn: `span ${panel.width ?? (panel.type === 'single_value' ? 3 : 6)}` }}>
       <Panel title={panel.title}>
-        {query ? <FormPanel panel={panel} range={range} query={query} /> : <SqlPanel panel={panel} range={range} />}
+        {isLoading ? <Placeholder>{LOADING}</Placeholder> : query ? <FormPanel panel={panel} range={range} query={query} /> : <SqlPanel panel={panel} range={range} />}
         {children}
       </Panel>
     </div>
@@ -50,6 +51,8 @@ function FormPanel({ panel, range, query }: Props & { query: ChartRequest }) {
   const { body, problem, isLoading } = useCharts({ ...query, where: tagCondition(useTagFilters()) }, range);
   const [chart] = body?.charts ?? [];
   if (!body || !chart || problem) return isLoading ? <Placeholder>{LOADING}</Placeholder> : <ErrorMessage problem={problem} />;
+  // A column that an earlier release selected may have only the values of components.
+  if (chart.lines.length === 0 && !formOf(panel)) return <SqlPanel panel={panel} range={range} />;
   const name = AGGREGATES.find(([aggregate]) => aggregate === query.aggregate)?.[1].toLowerCase() ?? '';
   const unit = panel.unit ?? (query.aggregate === 'count' || panel.type === 'map' ? undefined : chart.field.unit);
   const [line] = chart.lines;

@@ -5,10 +5,9 @@ import { useQuery } from '../../api/hooks';
 import type { Alarm, Device, Page } from '../../api/types';
 import { plural } from '../../format';
 import { to } from '../../route';
-import type { Tone } from '../../ui/basics';
 import { Badge, ErrorMessage, RelativeTime } from '../../ui/basics';
 import { emptyText } from '../../ui/table';
-import { alarmState, alarmValues, byUrgency, fieldsIn, severityTone } from '../alarms/model';
+import { alarmState, alarmValues, byUrgency, severityTone } from '../alarms/model';
 import { AlarmTable } from '../alarms/table';
 
 export type OpenAlarms = QueryResult<Page<Alarm>>;
@@ -17,7 +16,7 @@ const PATH = '/api/v1/alarms';
 const POLL_MS = 3_000;
 const CLEARED_POLL_MS = 15_000;
 
-export const useOpenAlarms = (device: string | undefined): OpenAlarms => useQuery(device === undefined ? null : { path: PATH, query: { device } }, POLL_MS);
+export const useOpenAlarms = (device: string | undefined): OpenAlarms => useQuery(device === undefined ? null : { path: PATH, query: { device, groups: true } }, POLL_MS);
 
 /** A pending alarm has not been raised yet, and one in shadow mode only tests its rule. */
 const isRaised = ({ state, shadow }: Alarm) => state !== 'pending' && !shadow;
@@ -32,9 +31,8 @@ function headline(alarms: Alarm[]) {
   return severity === undefined ? undefined : { tone: severityTone(severity), text: plural(raised.filter((alarm) => alarm.severity === severity).length, `${severity} alarm`) };
 }
 
-/** The telemetry fields that raised alarms report, each with the tone of its most severe alarm. */
-export const fieldTones = (alarms: OpenAlarms): Map<string, Tone> =>
-  new Map(sorted(alarms).filter(isRaised).toReversed().flatMap(({ values, severity }) => fieldsIn(Object.keys(values)).map((path) => [path, severityTone(severity)] as const)));
+/** The raised alarms of the device itself, the most severe first. */
+export const ownAlarms = (alarms: OpenAlarms) => sorted(alarms).filter((alarm) => isRaised(alarm) && !alarm.group);
 
 /** Green means that the device is connected and is known to have no open alarm. */
 export function StatusBadges({ device, isCurrent, alarms }: { device: Device; isCurrent: boolean; alarms: OpenAlarms }) {
@@ -68,7 +66,7 @@ export function AlarmSummary({ id, alarms }: { id: string; alarms: OpenAlarms })
           <li key={alarm.id}>
             <Badge tone={isRaised(alarm) ? severityTone(alarm.severity) : 'plain'}>{alarm.severity}</Badge>
             <span>
-              <a href={to(['alarms', alarm.id])}>{alarm.rule}</a>, {alarmState(alarm)}{' '}
+              <a href={to(['alarms', alarm.id])}>{alarm.rule}</a>{alarm.group && ` on the group ${alarm.group}`}, {alarmState(alarm)}{' '}
               <small>{alarmValues(alarm) && `(${alarmValues(alarm)})`}</small>
             </span>
             <RelativeTime at={alarm.since} />
@@ -80,7 +78,7 @@ export function AlarmSummary({ id, alarms }: { id: string; alarms: OpenAlarms })
 }
 
 export function AlarmHistory({ id, alarms }: { id: string; alarms: OpenAlarms }) {
-  const cleared = useQuery<Page<Alarm>>({ path: PATH, query: { device: id, state: 'cleared', from: '-30d' } }, CLEARED_POLL_MS);
+  const cleared = useQuery<Page<Alarm>>({ path: PATH, query: { device: id, groups: true, state: 'cleared', from: '-30d' } }, CLEARED_POLL_MS);
   const state = { problem: alarms.problem ?? cleared.problem, isLoading: alarms.isLoading || cleared.isLoading };
   return (
     <>

@@ -1,14 +1,14 @@
 /** The first tab of a device. Each part has its own requests, and reports its own failure. */
 
 import { useDeviceCharts } from '../../api/device-charts';
-import type { ChartView, Device } from '../../api/types';
+import type { Alarm, ChartView, Device } from '../../api/types';
 import { to } from '../../route';
 import type { TimeRange } from '../../time-range';
 import { useTimeRange } from '../../time-range';
-import type { Tone } from '../../ui/basics';
 import { TimePicker } from '../../ui/time-picker';
+import { alarmTones } from './alarm-marks';
 import type { OpenAlarms } from './alarms';
-import { AlarmSummary, fieldTones } from './alarms';
+import { AlarmSummary, ownAlarms } from './alarms';
 import { DeviceCharts } from './charts';
 import { Connection, Identity } from './facts';
 import { LatestReadings } from './readings';
@@ -26,25 +26,26 @@ function recentStart({ telemetry }: Device, now = Date.now()): string {
 export function Overview({ device, alarms }: { device: Device; alarms: OpenAlarms }) {
   const from = recentStart(device);
   const range = useTimeRange(from);
-  const tones = fieldTones(alarms);
+  const raised = ownAlarms(alarms);
   return (
     <>
       <AlarmSummary id={device.id} alarms={alarms} />
-      <LatestReadings device={device} from={from} tones={tones} />
+      <LatestReadings device={device} from={from} alarms={raised} />
       <div className="columns device-facts">
         <Identity device={device} />
         <Connection device={device} />
         <Refusals id={device.id} />
       </div>
-      <RecentCharts id={device.id} range={range} tones={tones} />
+      <RecentCharts id={device.id} range={range} alarms={raised} />
     </>
   );
 }
 
 /** The fields of open alarms come first, and those without readings last. */
-function RecentCharts({ id, range, tones }: { id: string; range: TimeRange; tones: Map<string, Tone> }) {
+function RecentCharts({ id, range, alarms }: { id: string; range: TimeRange; alarms: Alarm[] }) {
   const query = useDeviceCharts({ devices: [id] }, range);
-  const rank = ({ field, lines }: ChartView) => (lines.length === 0 ? 2 : tones.has(field.path) ? 0 : 1);
+  const toneOf = alarmTones(alarms, query.body?.charts ?? []);
+  const rank = ({ field, lines }: ChartView) => (lines.length === 0 ? 2 : toneOf(field.path) ? 0 : 1);
   const all = query.body?.charts.toSorted((a, b) => rank(a) - rank(b)) ?? [];
   return (
     <section aria-label="Recent charts">

@@ -4,18 +4,21 @@ import { encodeSegment, requestWithTimeout } from '../../api/client';
 import { useDeviceCharts } from '../../api/device-charts';
 import { usePoll } from '../../api/hooks';
 import { isObject } from '../../api/json';
-import type { ChartView, Device, Page, Telemetry } from '../../api/types';
+import type { Alarm, ChartView, Device, Json, Page, Telemetry } from '../../api/types';
 import { plural } from '../../format';
 import { to } from '../../route';
-import type { Tone } from '../../ui/basics';
 import { Empty, ErrorMessage, Panel, RelativeTime } from '../../ui/basics';
 import { Omissions } from '../../ui/chart';
 import { leaves, pick } from '../../ui/device-filter';
 import { emptyText } from '../../ui/table';
+import { isPart } from '../alarms/model';
+import { alarmTones } from './alarm-marks';
 
 interface Reading {
   path: string;
   title: string;
+  /** The stream or sensor. */
+  label?: string;
   value?: string;
   unit?: string | null;
   at?: string | null;
@@ -34,25 +37,26 @@ async function loadLatest(signal: AbortSignal, id: string) {
   return requestWithTimeout<Page<Telemetry>>({ path: `${path}/telemetry`, query: { after_seq: Math.max(0, last_seq - MESSAGES), limit: MESSAGES } }, signal);
 }
 
-/** `tones` marks the fields that an open alarm reports. */
-export function LatestReadings({ device, from, tones }: { device: Device; from: string; tones: Map<string, Tone> }) {
+/** Marks the readings that have raised one of `alarms`. */
+export function LatestReadings({ device, from, alarms }: { device: Device; from: string; alarms: Alarm[] }) {
   const { id, telemetry } = device;
   const numbers = useDeviceCharts({ devices: [id], aggregate: 'last', points: 0 }, { from, to: '' }, POLL_MS, from === '-24h' ? POLL_MS : undefined);
   const { body, problem } = usePoll(id, loadLatest, POLL_MS);
   const states = latestStates(body?.items ?? []);
   const measured = numbers.body?.charts.flatMap((chart) => asSent(ofChart(chart), states)).map((reading) => ({ ...reading, value: reading.value && asBoolean(reading, states) })) ?? [];
-  const others = numbers.isLoading ? [] : [...states.values()].filter(({ path }) => !measured.some((reading) => reading.path === path));
+  const others = numbers.isLoading ? [] : states.filter(({ path }) => !measured.some((reading) => reading.path === path));
+  const toneOf = alarmTones(alarms, numbers.body?.charts ?? []);
   const readings = [...measured, ...others.slice(0, STATES_MAX)];
   return (
     <Panel title="Latest readings" headerActions={<a href={to(['devices', id], { show: 'telemetry' })}>View messages</a>}>
       <ErrorMessage problem={numbers.problem ?? problem} />
       {readings.length === 0 && <Empty>{emptyText(numbers, telemetry.last_at ? 'The latest messages contain no readings.' : 'The device has sent no telemetry.')}</Empty>}
       <dl className="readings">
-        {readings.map(({ path, title, value, unit, at }) => (
-          <div key={`${path} ${title}`} className={`tone-${tones.get(path) ?? 'plain'}`}>
+        {readings.map(({ path, title, label, value, unit, at }) => (
+          <div key={`${path} ${title}`} className={`tone-${toneOf(path, label) ?? 'plain'}`}>
             <dt title={path}>{title}</dt>
-            <dd className={states.has(path) && !unit ? 'text' : undefined}><strong title={value}>{value ?? '–'}</strong> {value && unit}</dd>
-            <dd><small>{at ? <RelativeTime at={at} /> : 'no recent reading'}{tones.has(path) && ', in alarm'}</small></dd>
+            <dd className={stateOf(path, states) && !unit ? 'text' : undefined}><strong title={value}>{value ?? '–'}</strong> {value && unit}</dd>
+            <dd><small>{at ? <RelativeTime at={at} /> : 'no recent reading'}{toneOf(path, label) && ', in alarm'}</small></dd>
           </div>
         ))}
       </dl>
@@ -65,32 +69,41 @@ export function LatestReadings({ device, from, tones }: { device: Device; from: 
 /** One reading for each stream or sensor that has the field. */
 function ofChart({ field: { path, title, unit }, lines }: ChartView): Reading[] {
   if (lines.length === 0) return [{ path, title }];
-  return lines.map(({ label, value, oldest_at }) => ({ path, title: label ? `${title} (${label})` : title, value: VALUE.format(value), unit, at: oldest_at }));
+  return lines.map(({ label, value, oldest_at }) => ({ path, label, title: label ? `${title} (${label})` : title, value: VALUE.format(value), unit, at: oldest_at }));
 }
 
+const stateOf = (path: string, states: Reading[]) => states.find((state) => state.path === path);
+
 /** A chart takes the version `1.10` for 1.1, and skips a newer text that is no number. */
-function asSent(readings: Reading[], states: Map<string, Reading>): Reading[] {
+function asSent(readings: Reading[], states: Reading[]): Reading[] {
   const [only] = readings;
-  const text = only && readings.length === 1 ? states.get(only.path) : undefined;
+  const text = only && readings.length === 1 ? stateOf(only.path, states) : undefined;
   if (!only?.at || !text?.at || Date.parse(text.at) < Date.parse(only.at)) return readings;
   return [{ ...only, value: text.value, at: text.at, unit: Number.isFinite(Number(text.value)) ? only.unit : undefined }];
 }
 
 /** A chart counts booleans as 0 and 1. */
-const asBoolean = ({ path, value }: Reading, states: Map<string, Reading>) => (/^(true|false)$/.test(states.get(path)?.value ?? '') ? ({ 0: 'false', 1: 'true' }[value ?? ''] ?? value) : value);
+const asBoolean = ({ path, value }: Reading, states: Reading[]) => (/^(true|false)$/.test(stateOf(path, states)?.value ?? '') ? ({ 0: 'false', 1: 'true' }[value ?? ''] ?? value) : value);
 
-/** The newest text and boolean values by path, such as an operating mode. */
-function latestStates(messages: Telemetry[]): Map<string, Reading> {
+/** The newest text and boolean values of each path and SenML sensor, such as an operating mode. */
+function latestStates(messages: Telemetry[]): Reading[] {
   const states = new Map<string, Reading>();
-  for (const { body, decoded, properties, device_time, enqueued_at } of messages) {
-    const [values, component, at] = [decoded ?? body, properties['$.sub'] ?? properties['dt-subject'], device_time ?? enqueued_at];
-    if (!isObject(values)) continue;
-    const message = { body: typeof component === 'string' ? { [component]: values } : values };
-    for (const path of leaves(message.body, 'body')) {
-      const value = pick(message, path);
-      const isOlder = Date.parse(at) < Date.parse(states.get(path)?.at ?? '');
-      if (!isOlder && (typeof value === 'string' || typeof value === 'boolean')) states.set(path, { path, title: path.slice('body.'.length), value: String(value), at });
+  for (const { body, component, time: at } of messages.flatMap(readingsOf)) {
+    if (!isObject(body)) continue;
+    const label = component && !isPart(component) ? component : undefined;
+    const message = { body: component && !label && !isObject(body[component]) ? { [component]: body } : body };
+    // A SenML reading also has the values of other sensors under their full names.
+    for (const path of leaves(message.body, 'body').filter((path) => !(component && /[:/]/.test(path)))) {
+      const [value, key] = [pick(message, path), `${path} ${label}`];
+      const isOlder = Date.parse(at) < Date.parse(states.get(key)?.at ?? '');
+      if (!isOlder && (typeof value === 'string' || typeof value === 'boolean')) states.set(key, { path, label, title: path.slice('body.'.length), value: String(value), at });
     }
   }
-  return states;
+  const all = [...states.values()];
+  return all.map((state) => (state.label && all.some((other) => other !== state && other.path === state.path) ? { ...state, title: `${state.title} (${state.label})` } : state));
+}
+
+function readingsOf({ body, decoded, readings, properties, device_time, enqueued_at }: Telemetry): { body?: Json; component?: string | null; time: string }[] {
+  const component = properties['$.sub'] ?? properties['dt-subject'];
+  return readings?.length ? readings : [{ body: decoded ?? body, component: typeof component === 'string' ? component : undefined, time: device_time ?? enqueued_at }];
 }
