@@ -189,9 +189,11 @@ def failback(fixture: Fixture, home: Cluster, standby: Cluster) -> None:
     standby.write_twin("shared", {"after": 1})
     expected["usage"][0]["twin_updates"] += 2
     expected["usage"][0]["connects"] += 1
+    assert "unless the other stamp returns" in standby.run("usage", "--output", "json", code=1)
     standby.recover(home)
     standby.switch_over(home)
     compare("failback", fixture, home, expected)
+    assert "without connected minutes" in home.run("usage", "--output", "json")
 
 
 def main() -> None:
