@@ -102,6 +102,9 @@ pub async fn put(
         );
         return Err(HttpProblem::new(ProblemKind::ClusterConflict, detail));
     }
+    if previous.as_ref().is_some_and(|it| it.since != objective.since) {
+        crate::standby_level::require(&context, "keeping an SLO's earlier counts", Level::SLO_PERIODS).await?;
+    }
     let warnings = previous.map(|previous| edit_warnings(&name, &previous, &objective, &dropped));
     // The condition keeps a stale catalog from discarding the counts.
     let revision = expected.unwrap_or(known.map_or(0, |known| known.record.revision));
