@@ -13,6 +13,8 @@ pub const BACKLOG_TIME_MAX: Duration = Duration::from_secs(3);
 pub const BACKLOG_PAUSE_MAX: Duration = Duration::from_millis(250);
 /// After a longer pause, the device has waited for its schedule and not for the previous response.
 const SCHEDULED_PAUSE_SECS_MIN: f32 = 0.05;
+/// The time in which the pace of a fast device is measured.
+const FAST_PACE_SECS: f32 = 1.0;
 /// A device that sends this many times faster than its backlog implies was not sending while it was silent.
 const PACE_RATIO_MAX: f32 = 3.0;
 /// The uncertainty of the times of a disruption.
@@ -116,8 +118,17 @@ impl DeviceBacklog {
 
     /// The interval of the messages that follow the device's schedule. `None` if there are too few.
     fn pace(&self) -> Option<f32> {
-        let is_scheduled = |it: &[BacklogMessage]| it[1].arrived > it[0].responded() + SCHEDULED_PAUSE_SECS_MIN;
-        let (first, later) = self.messages[1 + self.messages.windows(2).position(is_scheduled)?..].split_first()?;
+        let mut pauses = self.messages.windows(2).map(|it| it[1].arrived - it[0].responded());
+        let start = match pauses.clone().position(|it| it > BACKLOG_PAUSE_MAX.as_secs_f32()) {
+            Some(at) => at + 1,
+            // A fast device has no such pause. Only its last messages are certain to follow its schedule.
+            None => {
+                pauses.next_back().filter(|it| *it > SCHEDULED_PAUSE_SECS_MIN)?;
+                let from = self.messages.last()?.arrived - FAST_PACE_SECS;
+                self.messages.partition_point(|it| it.arrived < from)
+            }
+        };
+        let (first, later) = self.messages[start..].split_first()?;
         let time = later.last()?.arrived - first.arrived;
         (later.len() >= 2).then_some(time / later.len() as f32)
     }
@@ -168,6 +179,11 @@ mod tests {
         // It wakes up to send one message, or one in each second.
         check(&[0.0], -13.0, (-11.0, -2.0), &[0.0]);
         check(&[0.0, 1.0, 2.0, 3.0, 4.0], -20.0, (-19.0, -17.0), &[]);
+        let ten_per_sec: Vec<_> = (0..32_u8).map(|it| f32::from(it) / 10.0).collect();
+        check(&ten_per_sec, -20.0, (-19.0, -17.0), &[]);
+        // Each message of the backlog takes a round trip.
+        let distant = [0.0, 0.125, 0.25, 0.375, 0.5, 4.0];
+        check(&distant, -20.0, (-19.0, -2.0), &[16.0, 12.125, 8.25, 4.375, 0.5]);
     }
 
     #[test]
