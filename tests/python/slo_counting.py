@@ -2,6 +2,7 @@
 
 import json
 import re
+import signal
 import socket
 import ssl
 import subprocess
@@ -10,8 +11,9 @@ import time
 from collections.abc import Callable
 from typing import Any
 
+import raw_clients
 from polling import eventually
-from raw_clients import RawMqtt
+from raw_clients import RawMqtt, string, with_tls
 from secure_cluster import config
 from stamp_cluster import Stamp, run_scenario
 from telemetry_steps import api, connect, kill
@@ -78,7 +80,9 @@ def listeners(cluster: Stamp, _: Stamp) -> None:
     eventually("every listener works", lambda: probe(cluster).get("detail") == working)
     configure(cluster, "proxy", "protocol_listeners", [it for it in LISTENERS if it != "http"])
     configure(cluster, "proxy", "protocol_networks", ["127.0.0.1"])
-    assert probe(cluster)["detail"] == working and cluster.metric("holdfast_proxy_headers_total") >= 7
+    assert probe(cluster)["detail"] == working and not cluster.metric("holdfast_devices_active")
+    counted = r"(?m)^holdfast_(proxy_headers|tls_handshakes|http_requests.*telemetry).* [1-9]"
+    assert not re.search(counted, cluster.request("GET", "/metrics")), "the metrics omit the probes"
     configure(cluster, "proxy", "protocol_networks", ["192.0.2.1"])
     assert api(cluster, "GET", "devices")["items"] == [] and cluster.metric("holdfast_listener_up") == 8
 
@@ -92,6 +96,7 @@ def listeners(cluster: Stamp, _: Stamp) -> None:
         stream, code = dial(cluster, listener, "pump", "acme")
         stream.close()
         assert code == 3
+    assert cluster.metric("holdfast_mqtt_rejected_total") == 40, "the probes are refused too"
     assert "mqtts (" in cluster.run("status", code=69) and "https (" not in probe(cluster)["detail"]
     eventually("the refusals count", lambda: show(cluster, "ingest", "acme")["bad"] >= 40)
     eventually("an idle tenant has downtime", lambda: show(cluster, "ingest")["downtime_secs"])
@@ -100,25 +105,93 @@ def listeners(cluster: Stamp, _: Stamp) -> None:
     held.close()
 
 
-def unrelated_refusal(cluster: Stamp, _: Stamp) -> None:
-    def wake_up(messages: int) -> socket.socket:
-        stream, code = dial(cluster, "mqtt", "sensor", "default")
+def backlogs(cluster: Stamp, _: Stamp) -> None:
+    """Each tenant has one device, which sends eight messages at once after a refusal and 8 s of silence."""
+
+    def post() -> None:
+        cluster.request("POST", "/api/v1/devices/pump/telemetry", {}, "http")
+
+    def wake_up(tenant: str, sender: str, messages: int) -> RawMqtt:
+        stream, code = dial(cluster, "mqtt", "pump", tenant)
         assert code == 0
         for _ in range(messages):
-            RawMqtt(stream).publish("devices/sensor/telemetry")
-        return stream
+            RawMqtt(stream).publish(f"devices/{sender}/telemetry")
+        return RawMqtt(stream)
 
     cluster.create()
-    put(cluster, "ingest", threshold="3s")
-    await_evaluations(cluster, "ingest", 1)
-    with wake_up(1):
+    for tenant in ("http", "gateway", "sleeper"):
+        cluster.run("tenant", "create", tenant)
+        cluster.request("PUT", "/api/v1/devices/pump", {}, tenant)
+        put(cluster, "ingest", tenant, threshold="2s")
+    cluster.request("PUT", "/api/v1/devices/child", {"gateway": "pump"}, "gateway")
+    for _pause in range(4):
+        time.sleep(1)
+        post()
+    with wake_up("sleeper", "pump", 1).stream, wake_up("gateway", "child", 1).stream:
         configure(cluster, "limits", "connections_max", 1)
-        assert dial(cluster, "mqtt", "other", "default")[1] == 3
+        for device, tenant in (("other", "sleeper"), ("other", "http"), ("pump", "gateway")):
+            assert dial(cluster, "mqtt", device, tenant)[1] == 3
     configure(cluster, "limits", "connections_max", 100)
-    time.sleep(8)  # the sensor sleeps
-    wake_up(3).close()
-    await_evaluations(cluster, "ingest", 2)
-    assert show(cluster, "ingest")["good"] == 4, show(cluster, "ingest")
+    time.sleep(8)
+    for _message in range(8):
+        post()
+    sleeper, gateway = wake_up("sleeper", "pump", 8), wake_up("gateway", "child", 8)
+    time.sleep(3.2)  # the end of a backlog
+    post()
+    sleeper.publish("devices/pump/telemetry")
+    gateway.publish("devices/child/telemetry")
+    eventually("the requests were late", lambda: show(cluster, "ingest", "http")["bad"] >= 4)
+    eventually("the child's messages were late", lambda: show(cluster, "ingest", "gateway")["bad"] >= 4)
+    assert show(cluster, "ingest", "sleeper")["bad"] <= 2, "only the refusal and its downtime count"
+
+
+def expire_certificate(cluster: Stamp, secs: int) -> None:
+    def openssl(arguments: str) -> bytes:
+        return subprocess.run(["openssl", *arguments.split()], capture_output=True, check=True).stdout
+
+    file, ca = cluster.directory / "node-1/node-1.pem", cluster.directory / "ca"
+    request = openssl(f"x509 -x509toreq -copy_extensions copy -in {file} -key {file.parent}/node-1.key")
+    keys = f"database={cluster.scratch('index', '')}\nserial={cluster.scratch('serial', '77')}\ncopy_extensions=copy"
+    settings = cluster.scratch("ca.cnf", f"[ca]\n{keys}\npolicy=any\n[any]\nCN=optional\n")
+    start, end = (time.strftime("%Y%m%d%H%M%SZ", time.gmtime(time.time() + it)) for it in (-600, secs))
+    issue = f"ca -batch -notext -preserveDN -md sha256 -config {settings} -name ca -outdir {cluster.directory.parent}"
+    issuer = f"-cert {ca}/ca.pem -keyfile {ca}/root-key.pem -startdate {start} -enddate {end}"
+    file.write_bytes(openssl(f"{issue} {issuer} -in {cluster.scratch('request', request.decode())}"))
+    cluster.run("cluster", "reload")
+
+
+def freeze_and_expiry(cluster: Stamp, _: Stamp) -> None:
+    def is_rejected() -> bool:
+        try:
+            with_tls(raw_clients.dial(cluster.file()["nodes"][0]["mqtts"]), cluster.file()["ca"]).close()
+        except ssl.SSLCertVerificationError:
+            return True
+        return False
+
+    cluster.create()
+    cluster.run("tenant", "create", "secure")
+    put(cluster, "ingest", threshold="1s")
+    put(cluster, "ingest", "secure")
+    stream, secure = dial(cluster, "mqtt", "pump", "default")[0], dial(cluster, "mqtts", "pump", "secure")[0]
+    expire_certificate(cluster, 6)
+    await_evaluations(cluster, "ingest", 0)
+    cluster.signal(signal.SIGSTOP)
+    try:
+        for number in range(1, 41):
+            body = string("devices/pump/telemetry") + bytes([0, number]) + b"{}"
+            stream.sendall(bytes([0x32, len(body)]) + body)
+            time.sleep(0.1)
+    finally:
+        cluster.signal(signal.SIGCONT)
+    # The estimate expects more messages in the next 2 s, so it finds 20 of the 30 late ones.
+    eventually("the messages of the freeze are late", lambda: show(cluster, "ingest")["bad"] >= 18)
+
+    eventually("the certificate has expired", is_rejected)
+    eventually("the probe names the cause", lambda: "Expired" in probe(cluster)["detail"])
+    assert all(is_rejected() for _attempt in range(30))
+    eventually("the handshakes count", lambda: show(cluster, "ingest", "secure")["bad"] >= 30)
+    assert show(cluster, "ingest")["total"] <= 41, "a tenant without TLS is not affected"
+    secure.close()
 
 
 def deliveries(cluster: Stamp, _: Stamp) -> None:
@@ -183,4 +256,4 @@ def lost_quorum(cluster: Stamp, _: Stamp) -> None:
 
 
 if __name__ == "__main__":
-    run_scenario([listeners, unrelated_refusal, deliveries, lost_quorum], sys.argv[1:])
+    run_scenario([listeners, backlogs, freeze_and_expiry, deliveries, lost_quorum], sys.argv[1:])

@@ -39,8 +39,13 @@ fn listeners_are_probed_and_refusals_count_for_their_tenant() {
 }
 
 #[test]
-fn a_refusal_makes_no_message_of_another_device_late() {
-    run_script("HOLDFAST_PYTHON", "slo_counting.py", "unrelated_refusal");
+fn backlogs_are_late_and_bursts_are_not() {
+    run_script("HOLDFAST_PYTHON", "slo_counting.py", "backlogs");
+}
+
+#[test]
+fn a_freeze_and_an_expired_certificate_spend_the_budget() {
+    run_script("HOLDFAST_PYTHON", "slo_counting.py", "freeze_and_expiry");
 }
 
 #[test]
