@@ -240,7 +240,7 @@ def released_standby(cluster: Stamp, standby: Stamp) -> None:
     for command in (standing, setting):
         assert f"upgrade stamp {standby.name}" in cluster.run(*command, code=65)
     draft = cluster.run("model", "infer", "--id", "dtmi:acme:Draft;1")
-    assert "after a failover" in cluster.run("model", "put", cluster.scratch("draft.json", draft))
+    assert "after a failover" in api(cluster, "PUT", "models/dtmi:acme:Draft;1", json.loads(draft))["warnings"][0]
     eventually("replication continues", lambda: len(api(standby, "GET", "models")["items"]) == 2)
 
     standby.binary = binary
