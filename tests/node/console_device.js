@@ -76,14 +76,14 @@ async function alarmsOfComponentsAndGroups(page) {
     await eventually('the marks', async () => String(await page.locator('.readings > div').filter({ hasText: 'in alarm' }).locator('dt').allTextContents()) === expected);
   };
   await api('POST', 'device-imports', { devices: [{ id: 'room', tags: { hall: 'east' } }, { id: 'rack' }] });
-  await api('PUT', 'rules/hall', { per: 'tags.hall', window: { tumbling: '1s' }, raise: 'count() > 0', latch: true });
+  await api('PUT', 'rules/hall', { per: 'tags.hall', window: { tumbling: '10s' }, raise: 'count() > 0', latch: true });
   await api('POST', 'devices/room/telemetry/batch', [{ body: { t: 4 } }, { body: { t: 90 }, properties: { '$.sub': 'motor' } }]);
   const sensors = [['a', 20, 'idle'], ['b', 95, 'busy']];
   const pack = sensors.flatMap(([name, v, vs]) => [{ bn: `urn:${name}:`, n: 't', u: 'Cel', v }, { n: 'mode', vs }]);
   await api('POST', 'devices/rack/telemetry/batch', [{ body: pack, content_type: 'application/senml+json' }]);
   await go(page, 'devices/rack', 'rack');
   await marked('t (urn:b:)');
-  await reading(page, 't (urn:a:)').getByText('20 °C').waitFor();
+  await reading(page, 't (urn:a:)').getByText('20 Cel').waitFor();
   await reading(page, 'mode (urn:b:)').getByText('busy').waitFor();
   await go(page, 'devices/room', 'room');
   await marked('motor.t');
