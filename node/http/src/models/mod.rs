@@ -246,9 +246,12 @@ pub async fn put(
     let (enforcement, mut warnings) = (enforcement_of(&context, &id), listed(&checked.warnings));
     if enforcement == ModelEnforcement::Report {
         let standby = crate::standby_level::standby_below(&context, Level::MODEL_ADOPTION).await;
-        warnings.extend(standby.map(|standby| {
+        let warning = standby.map(|standby| {
             format!("the standby {standby} is not fully upgraded, and may enforce this model after a failover")
-        }));
+        });
+        // The CLI checks documents itself, and shows only the header.
+        crate::warnings::set(&context, warning.iter().cloned());
+        warnings.extend(warning);
     }
     Ok(tagged(&stored).status(status).json(ModelView {
         warnings,
