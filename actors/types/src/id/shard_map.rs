@@ -59,18 +59,30 @@ impl ShardMap {
 
     /// The shard that stores a device.
     pub fn shard_of(self, key: &DeviceKey) -> ShardId {
+        self.shard_of_hash(Self::hash_of(key))
+    }
+
+    /// The hash that places a device, for any number of shards.
+    #[inline]
+    pub fn hash_of(key: &DeviceKey) -> u64 {
         // Hash in one call: the streaming hasher first initializes about 512 bytes of state.
         let device = key.device.owner().as_bytes();
         let mut bytes = [0; 4 + DEVICE_ID_LEN_MAX];
         bytes[..4].copy_from_slice(&key.tenant.original().0.to_be_bytes());
         bytes[4..4 + device.len()].copy_from_slice(device);
-        self.shard_of_encoded(&bytes[..4 + device.len()])
+        xxhash_rust::xxh3::xxh3_64(&bytes[..4 + device.len()])
     }
 
     /// The shard that stores an encoded key, such as that of a consumer group. The encoding must never change.
     #[inline]
     pub fn shard_of_encoded(self, key: &[u8]) -> ShardId {
-        let shard = xxhash_rust::xxh3::xxh3_64(key) % u64::from(self.count.max(1));
+        self.shard_of_hash(xxhash_rust::xxh3::xxh3_64(key))
+    }
+
+    /// The shard of a result of [`Self::hash_of`].
+    #[inline]
+    pub fn shard_of_hash(self, hash: u64) -> ShardId {
+        let shard = hash % u64::from(self.count.max(1));
         ShardId(u16::try_from(shard).expect("the remainder is below the shard count"))
     }
 }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use actors::id::{DeviceKey, TenantId};
+use actors::id::{DeviceKey, ShardMap, TenantId};
 use actors::wire::codec;
 
 use super::day::AGE_MAX;
@@ -23,7 +23,12 @@ pub(super) struct DeletedActivity(BTreeMap<Vec<u8>, u32>);
 
 impl DeletedActivity {
     pub fn put(&mut self, device: &DeviceKey, quarter: u32, rows: &mut RowWriter<'_>) {
-        let key = row_key(rows.space, device.tenant, quarter / BLOCK_QUARTERS, hash_of(device));
+        let key = row_key(
+            rows.space,
+            device.tenant,
+            quarter / BLOCK_QUARTERS,
+            ShardMap::hash_of(device),
+        );
         rows.put(key.clone(), codec::encode(&quarter));
         self.0.insert(key, quarter);
     }
@@ -36,7 +41,7 @@ impl DeletedActivity {
         rows: &mut RowWriter<'_>,
     ) -> io::Result<u32> {
         for block in (oldest_block(now)..=now / BLOCK_QUARTERS).rev() {
-            let key = row_key(rows.space, device.tenant, block, hash_of(device));
+            let key = row_key(rows.space, device.tenant, block, ShardMap::hash_of(device));
             let quarter = match self.0.get(&key) {
                 Some(quarter) => *quarter,
                 None => store.get(&key)?.map_or(Ok(0), |row| decode(&row))?,
@@ -68,12 +73,6 @@ pub(super) fn expired(space: KeySpace, tenant: TenantId, now: u32) -> KeyRange {
 
 fn oldest_block(now: u32) -> u32 {
     now.saturating_sub(AGE_MAX) / BLOCK_QUARTERS
-}
-
-/// The hash by which [`actors::id::ShardMap`] places the device.
-fn hash_of(device: &DeviceKey) -> u64 {
-    let tenant = device.tenant.original().0.to_be_bytes();
-    xxhash_rust::xxh3::xxh3_64(&[&tenant[..], device.device.as_str().as_bytes()].concat())
 }
 
 fn row_key(space: KeySpace, tenant: TenantId, block: u32, hash: u64) -> Vec<u8> {

@@ -48,7 +48,7 @@ impl ShardSplit {
     /// For a key that ends with the hash that places a device.
     pub fn has_device_hash(self, key: &[u8]) -> bool {
         let hash = key.last_chunk().map(|hash| u64::from_be_bytes(*hash));
-        hash.is_none_or(|hash| hash % u64::from(self.target_shards) == u64::from(self.target.0))
+        hash.is_none_or(|hash| ShardMap::new(self.target_shards).shard_of_hash(hash) == self.target)
     }
 
     pub fn has_audit_chain(self) -> bool {
