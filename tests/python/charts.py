@@ -150,13 +150,14 @@ def omissions(cluster: Stamp, _: Stamp) -> None:
     store(cluster, "a", [{"t": 1, "samples": [7, 8]}, [{"t": 2}], {"rh": 3}])
     cluster.request("POST", "/api/v1/devices/a/telemetry/batch", [{"body_base64": "/wA="}])
     store(cluster, "lab-1", [{"t": 5}])
+    cases: list[tuple[dict[str, object], list[str]]] = [
+        ({"devices": ["a"]}, ["arrays", "arrays", "undecodable"]),
+        ({"where": "id = 'a'", "fields": ["body.t"]}, ["arrays", "undecodable"]),
+        ({"devices": ["lab-1"]}, ["history"]),
+        ({"fields": ["body.samples"]}, ["arrays", "arrays", "history", "undecodable"]),
+    ]
     for _step in range(2):
-        for request, expected in [
-            ({"devices": ["a"]}, ["arrays", "arrays", "undecodable"]),
-            ({"where": "id = 'a'", "fields": ["body.t"]}, ["arrays", "undecodable"]),
-            ({"devices": ["lab-1"]}, ["history"]),
-            ({"fields": ["body.samples"]}, ["arrays", "arrays", "history", "undecodable"]),
-        ]:
+        for request, expected in cases:
             result = charts(cluster, **request, **{"from": "-7d"})
             assert kinds(result) == expected, (request, result["omissions"])
         assert values(charts(cluster, fields=["body.samples[1]"])) == {"samples[1]/": 8}
