@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use actors::device::{Command, TelemetryMessage, WriteOrigin};
 use actors::id::{DeviceKey, TenantId};
+use actors::level::Level;
 use actors::ports::CallError;
 
 use super::Cluster;
@@ -19,9 +20,11 @@ impl Cluster {
     }
 
     /// Whether the tenant's devices may be returning from a disruption, and an SLO needs to know how late they are. A
-    /// node that has just started learns of the outage only at the next evaluation.
+    /// node that has just started learns of the outage only from the other nodes.
     pub fn may_have_backlogs(&self, slis: &SliCounters) -> bool {
-        slis.ingest_threshold().is_some() && (slis.disruption().is_some() || self.meters().uptime() <= RECOVERY_PERIOD)
+        slis.ingest_threshold().is_some()
+            && self.level() >= Level::SLO_PROBES
+            && (slis.disruption().is_some() || self.meters().uptime() <= RECOVERY_PERIOD)
     }
 
     /// Sends telemetry along the write path to one of [`crate::slo::ProbeState::targets`]. The shard's leader admits

@@ -34,6 +34,8 @@ pub struct NodeProbeSample {
     pub listeners: BTreeMap<TenantId, ListenerSet>,
     /// The tenants that have device connections.
     pub connected: BTreeSet<TenantId>,
+    /// The time since the start of the general disruption from which a tenant's devices may still be returning.
+    pub disruptions: BTreeMap<TenantId, Duration>,
 }
 
 impl NodeRequest for SampleProbes {
@@ -41,7 +43,7 @@ impl NodeRequest for SampleProbes {
 
     async fn handle(self, service: &RequestService) -> Result<NodeProbeSample, CallError> {
         let meters = &service.meters;
-        // A node that has restarted has no other way to learn when the outage began.
+        // A node that has restarted does not know when the outage began.
         if self.since_evaluation > meters.uptime().min(EVALUATION_DELAY_MAX) {
             meters.note_disruption(self.since_evaluation);
         }
@@ -51,7 +53,12 @@ impl NodeRequest for SampleProbes {
         let counted = counted.filter(|(_, meter)| meter.slis.is_counting(SloIndicator::Ingest));
         let connected = meters.all().into_iter();
         let connected = connected.filter(|(_, meter)| meter.used().connections > 0);
+        let disruptions = meters.all().into_iter().filter_map(|(tenant, meter)| {
+            let disruption = meter.slis.disruption().filter(|it| it.is_general)?;
+            Some((tenant, disruption.noted_at.elapsed() + disruption.length))
+        });
         Ok(NodeProbeSample {
+            disruptions: disruptions.collect(),
             connected: connected.map(|(tenant, _)| tenant).collect(),
             listeners: counted.map(|(tenant, it)| (tenant, it.slis.listeners.used())).collect(),
             recovery: recovery.filter(|(_, counts)| !counts.is_empty()).collect(),

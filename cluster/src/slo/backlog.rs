@@ -7,9 +7,17 @@ use std::time::{Duration, Instant};
 
 use super::SliCounters;
 
-/// A message that arrives this long after the first response is taken to be on time.
+/// A message that arrives this long after the first response is taken to be on time, unless responses are slow.
 pub const BACKLOG_TIME_MAX: Duration = Duration::from_secs(3);
-/// A longer pause after the previous response ends the backlog.
+/// Slow responses extend that time by this many latencies, because the device sends its backlog in windows.
+const WINDOWS_MAX: f32 = 20.0;
+const EXTENSION_SECS_MAX: f32 = 30.0;
+/// The current rate is measured over this time, or over enough latencies to include several windows.
+const RECENT_SECS_MIN: f32 = 2.0;
+const RECENT_LATENCIES: f32 = 3.0;
+/// So many messages without a pause are a window of the backlog.
+const WINDOW_MESSAGES_MIN: usize = 4;
+/// A longer pause after the previous response ends the backlog, unless another window follows.
 pub const BACKLOG_PAUSE_MAX: Duration = Duration::from_millis(250);
 /// After a longer pause, the device has waited for its schedule and not for the previous response.
 const SCHEDULED_PAUSE_SECS_MIN: f32 = 0.05;
@@ -33,6 +41,8 @@ pub struct DeviceBacklog {
 struct BacklogMessage {
     arrived: f32,
     latency: f32,
+    /// The part of its wait that was counted with the latency.
+    unread: f32,
     is_repeated: bool,
 }
 
@@ -57,21 +67,29 @@ impl DeviceBacklog {
         self.messages.len()
     }
 
-    /// Adds a message that was stored at `now`.
-    pub fn push(&mut self, now: Instant, latency: Duration, is_repeated: bool) {
+    /// Adds a message that was stored at `now`. `unread` is the time that a freeze has added to its latency.
+    pub fn push(&mut self, now: Instant, (latency, unread): (Duration, Duration), is_repeated: bool) {
         let latency = latency.as_secs_f32();
         self.messages.push(BacklogMessage {
             arrived: self.secs_at(now) - latency,
             latency,
+            unread: unread.as_secs_f32(),
             is_repeated,
         });
     }
 
-    /// Whether the device has kept sending, so that its last message is on time.
+    /// Whether the device has sent for longer than one that only wakes up.
+    pub fn has_kept_sending(&self) -> bool {
+        self.extension_secs() > 0.0
+    }
+
+    /// Whether the device has caught up, so that its last message is on time.
     pub fn is_complete(&self) -> bool {
-        let ends = self.messages.first().zip(self.messages.last());
-        ends.is_some_and(|(first, last)| last.arrived > first.responded() + BACKLOG_TIME_MAX.as_secs_f32())
-            || self.messages.len() >= MESSAGES_MAX
+        let is_overdue = || {
+            let latency = self.messages.iter().map(|it| it.latency).sum::<f32>() / self.messages.len() as f32;
+            self.extension_secs() > EXTENSION_SECS_MAX.min(WINDOWS_MAX * latency)
+        };
+        self.has_kept_sending() && (self.has_slowed() || is_overdue()) || self.messages.len() >= MESSAGES_MAX
     }
 
     /// Whether the device was silent for longer than is usual for it. `ages` are those of its earlier messages at the
@@ -97,8 +115,8 @@ impl DeviceBacklog {
         let waits = self.waits(-silence.as_secs_f32(), (end - disruption.length.as_secs_f32(), end));
         for (message, waited) in self.messages.iter().zip(waits) {
             slis.record_delayed(
-                Duration::from_secs_f32(message.latency),
-                Duration::from_secs_f32(waited),
+                Duration::from_secs_f32(message.latency + message.unread),
+                Duration::from_secs_f32((waited - message.unread).max(0.0)),
             );
         }
     }
@@ -111,6 +129,34 @@ impl DeviceBacklog {
         after.as_secs_f32() - before.as_secs_f32()
     }
 
+    /// By how much the last message is later than [`BACKLOG_TIME_MAX`].
+    fn extension_secs(&self) -> f32 {
+        let ends = self.messages.first().zip(self.messages.last());
+        ends.map_or(0.0, |(first, last)| {
+            last.arrived - first.responded() - BACKLOG_TIME_MAX.as_secs_f32()
+        })
+    }
+
+    /// Whether the device now sends at less than half of its average rate since the origin.
+    fn has_slowed(&self) -> bool {
+        let [.., previous, last] = &self.messages[..] else {
+            return false;
+        };
+        let secs = RECENT_SECS_MIN.max(RECENT_LATENCIES * previous.latency);
+        let earlier = self.messages.partition_point(|it| it.arrived < last.arrived - secs);
+        2.0 * (self.messages.len() - earlier) as f32 * last.arrived <= self.messages.len() as f32 * secs
+    }
+
+    /// The index of the last message of the last window. Earlier pauses are those of a busy node or network. A device
+    /// that has not slowed may send in bursts by habit.
+    fn last_window_end(&self) -> usize {
+        let is_window = |it: &[BacklogMessage]| it[it.len() - 1].arrived - it[0].arrived <= SCHEDULED_PAUSE_SECS_MIN;
+        let start = self.messages.windows(WINDOW_MESSAGES_MIN).rposition(is_window);
+        start
+            .filter(|_| self.has_slowed())
+            .map_or(0, |at| at + WINDOW_MESSAGES_MIN - 1)
+    }
+
     fn interval(&self, last_stored: f32) -> f32 {
         let new = self.messages.iter().filter(|it| !it.is_repeated).count().max(1);
         (self.messages.last().map_or(0.0, |it| it.arrived) - last_stored) / new as f32
@@ -118,19 +164,21 @@ impl DeviceBacklog {
 
     /// The interval of the messages that follow the device's schedule. `None` if there are too few.
     fn pace(&self) -> Option<f32> {
-        let mut pauses = self.messages.windows(2).map(|it| it[1].arrived - it[0].responded());
+        let messages = &self.messages[self.last_window_end()..];
+        let mut pauses = messages.windows(2).map(|it| it[1].arrived - it[0].responded());
         let start = match pauses.clone().position(|it| it > BACKLOG_PAUSE_MAX.as_secs_f32()) {
             Some(at) => at + 1,
             // A fast device has no such pause. Only its last messages are certain to follow its schedule.
             None => {
                 pauses.next_back().filter(|it| *it > SCHEDULED_PAUSE_SECS_MIN)?;
-                let from = self.messages.last()?.arrived - FAST_PACE_SECS;
-                self.messages.partition_point(|it| it.arrived < from)
+                let from = messages.last()?.arrived - FAST_PACE_SECS;
+                messages.partition_point(|it| it.arrived < from).max(1)
             }
         };
-        let (first, later) = self.messages[start..].split_first()?;
-        let time = later.last()?.arrived - first.arrived;
-        (later.len() >= 2).then_some(time / later.len() as f32)
+        // The first pause is included, because a busy node reads several messages at once after it.
+        let (previous, later) = messages[start - 1..].split_first()?;
+        let time = later.last()?.arrived - previous.arrived;
+        (later.len() >= 3).then_some(time / later.len() as f32)
     }
 
     /// How long each of the leading messages has waited. Empty if the disruption does not explain the device's silence.
@@ -143,13 +191,14 @@ impl DeviceBacklog {
             return Vec::new();
         }
         let (mut due, mut expected_by) = (last_stored, f32::MAX);
-        let wait = |message: &BacklogMessage| {
-            let is_backlog = message.arrived <= expected_by;
+        let last_window_end = self.last_window_end();
+        let wait = |(index, message): (usize, &BacklogMessage)| {
+            let is_backlog = index <= last_window_end || message.arrived <= expected_by;
             expected_by = message.responded() + BACKLOG_PAUSE_MAX.as_secs_f32();
             due += if message.is_repeated { 0.0 } else { interval };
             is_backlog.then_some((message.arrived - due).max(0.0))
         };
-        self.messages.iter().map_while(wait).collect()
+        self.messages.iter().enumerate().map_while(wait).collect()
     }
 }
 
@@ -161,7 +210,7 @@ mod tests {
         let mut backlog = DeviceBacklog::new(tokio::time::Instant::now().into_std());
         for arrived in arrivals {
             let now = backlog.origin + Duration::from_secs_f32(*arrived);
-            backlog.push(now, Duration::ZERO, false);
+            backlog.push(now, (Duration::ZERO, Duration::ZERO), false);
         }
         backlog
     }
@@ -184,6 +233,36 @@ mod tests {
         // Each message of the backlog takes a round trip.
         let distant = [0.0, 0.125, 0.25, 0.375, 0.5, 4.0];
         check(&distant, -20.0, (-19.0, -2.0), &[16.0, 12.125, 8.25, 4.375, 0.5]);
+    }
+
+    #[test]
+    fn a_backlog_that_drains_slowly_or_with_pauses_counts_in_full() {
+        // A message is due every 0.5 s from 24 s before the reconnect. The device sends up to 16 and waits.
+        for (latency, pause) in [(0.01, 0.0), (0.9, 0.0), (2.5, 0.0), (0.1, 0.6), (0.8, 0.4)] {
+            let (mut backlog, mut sent, mut at) = (backlog(&[]), 0_u8, 0.0_f32);
+            let due = |number: u8| f32::from(number) / 2.0 - 24.0;
+            let mut expected = 0_usize;
+            while !backlog.is_complete() {
+                if sent > 0 && sent.is_multiple_of(16) && due(sent) < at + latency {
+                    at += latency + pause;
+                }
+                at = at.max(due(sent));
+                let now = backlog.origin + Duration::from_secs_f32(at + latency);
+                backlog.push(now, (Duration::from_secs_f32(latency), Duration::ZERO), false);
+                expected += usize::from(at - due(sent) > 1.25);
+                sent += 1;
+            }
+            assert!(at - due(sent - 1) < 0.5, "it is still behind: {latency} {pause}");
+            let waits = backlog.waits(-24.5, (-24.0, -2.0));
+            let late = waits.iter().filter(|it| **it > 1.25).count();
+            assert!(late.abs_diff(expected) <= 1, "{late} of {expected}: {latency} {pause}");
+        }
+    }
+
+    #[test]
+    fn a_device_that_wakes_up_to_send_in_bursts_has_no_backlog() {
+        let bursts: Vec<_> = (0..17_u8).map(|it| f32::from(it / 4)).collect();
+        assert!(backlog(&bursts).waits(-20.0, (-19.0, -17.0)).is_empty());
     }
 
     #[test]

@@ -78,6 +78,10 @@ pub struct RecoveryCounts {
     pub failed: u64,
     /// The good events that were late after all, because they had waited on the device.
     pub delayed: u64,
+    /// Those of `failed` that were unanswered when their connection ended. The device may send them again in time.
+    pub abandoned: u64,
+    /// The messages of backlogs that were in time.
+    pub timely: u64,
 }
 
 /// A period in which the cluster disconnected devices or turned them away.
@@ -100,6 +104,8 @@ struct SliCounter {
     bad: AtomicU64,
     failed: AtomicU64,
     delayed: AtomicU64,
+    abandoned: AtomicU64,
+    timely: AtomicU64,
 }
 
 #[derive(Debug, Default)]
@@ -163,14 +169,39 @@ impl SliCounters {
         }
     }
 
+    /// Counts telemetry that was unanswered when its connection ended.
+    pub fn record_abandoned(&self, count: u64) {
+        self.record(SloIndicator::Ingest, None, count);
+        self.for_ingest(|it| _ = it.abandoned.fetch_add(count, Relaxed));
+    }
+
+    /// Counts telemetry of a device that returns from a disruption, which may already have been charged for it.
+    pub fn record_returning(&self, latency: Duration) {
+        self.for_ingest(|counter| {
+            counter.good.fetch_add(1, Relaxed);
+            counter
+                .delayed
+                .fetch_add(u64::from(latency > counter.threshold), Relaxed);
+        });
+    }
+
     /// Corrects telemetry that was recorded with `latency`, but had waited on its device before.
     pub fn record_delayed(&self, latency: Duration, waited: Duration) {
-        let counters = self.counters.read().unwrap_or_else(PoisonError::into_inner);
-        for counter in counters.iter().filter(|it| it.indicator == SloIndicator::Ingest) {
-            if (latency..latency + waited).contains(&counter.threshold) {
+        self.for_ingest(|counter| {
+            if latency + waited <= counter.threshold {
+                counter.timely.fetch_add(1, Relaxed);
+            } else if latency <= counter.threshold {
                 counter.delayed.fetch_add(1, Relaxed);
             }
-        }
+        });
+    }
+
+    fn for_ingest(&self, count: impl Fn(&SliCounter)) {
+        let counters = self.counters.read().unwrap_or_else(PoisonError::into_inner);
+        counters
+            .iter()
+            .filter(|it| it.indicator == SloIndicator::Ingest)
+            .for_each(count);
     }
 
     /// Notes that the tenant's devices may have been unable to send for the last `age`.
@@ -209,6 +240,8 @@ impl SliCounters {
         let counts = |it: &SliCounter| RecoveryCounts {
             failed: it.failed.load(Relaxed),
             delayed: it.delayed.load(Relaxed),
+            abandoned: it.abandoned.load(Relaxed),
+            timely: it.timely.load(Relaxed),
         };
         let ingest = counters.iter().filter(|it| it.indicator == SloIndicator::Ingest);
         ingest.map(|it| (it.id.clone(), counts(it))).collect()
@@ -240,6 +273,8 @@ impl SliCounters {
                     bad: AtomicU64::new(0),
                     failed: AtomicU64::new(0),
                     delayed: AtomicU64::new(0),
+                    abandoned: AtomicU64::new(0),
+                    timely: AtomicU64::new(0),
                 });
             }
         }

@@ -89,7 +89,10 @@ impl TrackedDevice {
             self.backlog = Some((seq, DeviceBacklog::new(arrived)));
         }
         // The history ends before the first message, so that one counts even if it was already stored.
-        self.backlog.as_mut()?.1.push(now, now - arrived, false);
+        self.backlog
+            .as_mut()?
+            .1
+            .push(now, (now - arrived, Duration::ZERO), false);
         self.backlog.take_if(|(_, it)| it.is_complete())
     }
 }

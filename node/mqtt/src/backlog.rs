@@ -67,11 +67,13 @@ impl ConnectionBacklog {
     /// `None` unless the device may be returning from a disruption.
     pub(super) fn start(shared: &GatewayContext, key: &DeviceKey, slis: &SliCounters) -> Option<Box<Self>> {
         shared.devices.ingest_slos().filter(|it| it.may_have_backlogs(slis))?;
-        let connected_at = Instant::now();
+        let (connected_at, refused_at) = (Instant::now(), shared.refused.remove(key));
+        // A device that was turned away has shown that it was waiting, however late a busy node reads its messages.
+        let first_pause_max = refused_at.map_or(FIRST_PAUSE_MAX, |_| BACKLOG_TIME_MAX);
         Some(Box::new(Self {
             connected_at,
-            refused_at: shared.refused.remove(key),
-            starts_until: connected_at + FIRST_PAUSE_MAX,
+            refused_at,
+            starts_until: connected_at + first_pause_max,
             devices: HashMap::new(),
             uncounted: 0,
             pending: VecDeque::new(),
@@ -108,12 +110,14 @@ impl ConnectionBacklog {
         }
     }
 
+    /// Returns whether the message is among the first of a device that a disruption has affected.
     pub(super) fn on_stored(
         &mut self,
         slis: &SliCounters,
         (number, is_repeated): (u64, bool),
-        (now, latency): (Instant, Duration),
-    ) {
+        now: Instant,
+        (latency, unread): (Duration, Duration),
+    ) -> bool {
         if now <= self.starts_until + latency && self.is_arriving(now) {
             self.starts_until = self.starts_until.max(now + WINDOW_PAUSE_MAX);
         }
@@ -121,30 +125,38 @@ impl ConnectionBacklog {
         let finished = self.pending.partition_point(|it| it.0 <= number);
         let stored = self.pending.drain(..finished).next_back().filter(|it| it.0 == number);
         let Some(entry) = stored.and_then(|(_, device)| self.devices.get_mut(&device)) else {
-            return;
+            return false;
         };
-        if let Some(device) = entry {
-            device.backlog.push(now, latency, is_repeated);
+        let Some(device) = entry else { return false };
+        device.backlog.push(now, (latency, unread), is_repeated);
+        if let Some(device) = entry.take_if(|it| it.backlog.is_complete()) {
+            self.uncounted -= 1;
+            self.count(slis, &device);
         }
-        let Some(device) = entry.take_if(|it| it.backlog.is_complete()) else {
-            return;
-        };
-        self.uncounted -= 1;
-        let is_affected = self.refused_at.is_some() || slis.disruption().is_some_and(|it| it.is_general);
-        let silence = device.silence.get().copied().or(self.refused_for(&device));
-        if let Some(silence) = silence.filter(|_| is_affected) {
-            device.backlog.count(slis, silence);
-        }
+        self.is_affected(slis)
     }
 
     /// A device that leaves after its first messages may have slept. It has waited only since it was turned away.
     pub(super) fn on_close(&self, slis: &SliCounters) {
         for device in self.devices.values().flatten() {
-            if let Some(refused_for) = self.refused_for(device) {
+            if device.backlog.has_kept_sending() {
+                self.count(slis, device);
+            } else if let Some(refused_for) = self.refused_for(device) {
                 let silence = device.silence.get().map_or(refused_for, |it| refused_for.min(*it));
                 device.backlog.count(slis, silence);
             }
         }
+    }
+
+    fn count(&self, slis: &SliCounters, device: &ReturningDevice) {
+        let silence = device.silence.get().copied().or(self.refused_for(device));
+        if let Some(silence) = silence.filter(|_| self.is_affected(slis)) {
+            device.backlog.count(slis, silence);
+        }
+    }
+
+    fn is_affected(&self, slis: &SliCounters) -> bool {
+        self.refused_at.is_some() || slis.disruption().is_some_and(|it| it.is_general)
     }
 
     fn refused_for(&self, device: &ReturningDevice) -> Option<Duration> {

@@ -30,9 +30,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
             Some(backlog) if backlog.is_arriving(now) => Duration::ZERO,
             _ => slis.freeze.wait_before(finished.since),
         };
-        slis.record(Ingest, Some(latency + unread), 1);
-        if let Some(backlog) = &mut self.backlog {
-            backlog.on_stored(slis, (finished.number, repeated), (now, latency));
+        let (message, times) = ((finished.number, repeated), (latency, unread));
+        if self
+            .backlog
+            .as_mut()
+            .is_some_and(|it| it.on_stored(slis, message, now, times))
+        {
+            slis.record_returning(latency + unread);
+        } else {
+            slis.record(Ingest, Some(latency + unread), 1);
         }
         self.backlog.take_if(|it| it.is_finished(now));
     }
@@ -70,12 +76,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
             .oldest()
             .is_some_and(|since| self.now >= since + ABANDONED_AFTER)
         {
-            self.count_failed(self.inflight.telemetry_count());
+            self.slot
+                .meter()
+                .slis
+                .record_abandoned(self.inflight.telemetry_count() as u64);
         }
         self.count_stalled();
     }
 
     pub(super) fn count_stalled(&self) {
-        self.count_failed(self.input.stalled_publishes(self.now, ABANDONED_AFTER));
+        let stalled = self.input.stalled_publishes(self.now, ABANDONED_AFTER);
+        self.slot.meter().slis.record_abandoned(stalled as u64);
     }
 }

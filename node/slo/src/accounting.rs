@@ -7,6 +7,7 @@ use cluster::slo::{EventCounts, ListenerSet, Objective, RecoveryCounts, SloIndic
 
 use crate::cursors::{overdue_until, take_growth, HeadValue};
 use crate::overdue::OverdueCount;
+use crate::recovery::reconcile;
 
 /// Downtime costs at least one bad event in this time, so that it counts without traffic.
 const DOWN_MS_PER_EVENT_MAX: f64 = 5_000.0;
@@ -60,7 +61,8 @@ pub fn advance(head: &mut SloHead, objective: &Objective, mut observed: SloObser
         HeadValue::LastFailure.write(head, observed.at.0);
     }
     // The failures that were seen during the downtime are part of the estimate.
-    let unseen = charge_downtime(head, objective, &mut observed, events.good).saturating_sub(events.bad);
+    let charge = charge_downtime(head, objective, &mut observed, events.good);
+    let unseen = charge.saturating_sub(events.bad);
     events.bad += unseen;
     if objective.indicator == SloIndicator::Ingest && observed.listeners != ListenerSet::default() {
         HeadValue::Listeners.write(head, observed.listeners.0);
@@ -68,9 +70,11 @@ pub fn advance(head: &mut SloHead, objective: &Objective, mut observed: SloObser
             note_good_message(head, observed.at);
         }
     }
-    if objective.indicator == SloIndicator::Ingest && objective.threshold.is_some() {
+    if let (SloIndicator::Ingest, Some(threshold)) = (objective.indicator, objective.threshold) {
         recovery.failed += unseen;
-        count_delayed(head, observed.at, &mut events, recovery);
+        // Those that are part of the charge for downtime are not deferred.
+        recovery.abandoned = recovery.abandoned.min(events.bad - charge).min(recovery.failed);
+        reconcile(head, (observed.at, threshold), &mut events, recovery);
     }
 
     let ended = (observed.at.0 / MINUTE_MS).saturating_sub(head.totals.time_ms / MINUTE_MS);
@@ -138,22 +142,6 @@ fn charge_downtime(head: &SloHead, objective: &Objective, observed: &mut SloObse
     charge(head.totals.down_ms + observed.down_ms) - charge(head.totals.down_ms)
 }
 
-/// Turns the good events that had waited on their devices into bad ones. Failures and downtime have already counted
-/// some of these messages.
-fn count_delayed(head: &mut SloHead, at: Timestamp, events: &mut EventCounts, recovery: RecoveryCounts) {
-    let is_recovering = at.0 < HeadValue::RecoveryEnd.read(head);
-    let pending = |value: HeadValue| if is_recovering { value.read(head) } else { 0 };
-    let anticipated = pending(HeadValue::Anticipated) + recovery.failed;
-    let revoked = pending(HeadValue::Revoked) + recovery.delayed;
-    events.bad += recovery.delayed.saturating_sub(anticipated);
-    HeadValue::Anticipated.write(head, anticipated.saturating_sub(recovery.delayed));
-    HeadValue::Revoked.write(head, revoked.saturating_sub(events.good));
-    events.good = events.good.saturating_sub(revoked);
-    if recovery != RecoveryCounts::default() {
-        HeadValue::RecoveryEnd.write(head, at.0 + RECOVERY_PERIOD.as_millis() as u64);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -182,7 +170,14 @@ mod tests {
         let mut step = |down_ms, good, failed, delayed| {
             evaluate(&mut head, "ingest", |it| {
                 it.counters = vec![(PROCESS, EventCounts { good, bad: failed })];
-                it.recovery = vec![(PROCESS, RecoveryCounts { failed, delayed })];
+                it.recovery = vec![(
+                    PROCESS,
+                    RecoveryCounts {
+                        failed,
+                        delayed,
+                        ..Default::default()
+                    },
+                )];
                 it.down_ms = down_ms;
             })
         };
@@ -236,7 +231,13 @@ mod tests {
                     it.listener_down_ms = if secs >= failing_from { 5_000 } else { 0 };
                     it.sampled = EventCounts::of(true, 600 * u64::from(secs % 30 == 0 && secs <= last_burst));
                     let failed = failed * u64::from(secs >= 90);
-                    it.recovery = vec![(PROCESS, RecoveryCounts { failed, delayed: 0 })];
+                    it.recovery = vec![(
+                        PROCESS,
+                        RecoveryCounts {
+                            failed,
+                            ..Default::default()
+                        },
+                    )];
                 });
             }
             assert_eq!(head.totals.down_ms, expected_ms, "{is_connected} {last_burst}");

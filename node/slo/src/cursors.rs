@@ -9,7 +9,10 @@ use cluster::slo::history::SloHead;
 use cluster::slo::{EventCounts, RecoveryCounts};
 
 /// Entries kept for processes that did not respond.
-const ABSENT_MAX: usize = 64;
+const ABSENT_MAX: usize = 96;
+/// A process has up to three entries, whose ids differ from its own in these bits.
+const FAILED_BITS: u64 = u64::MAX;
+const ABANDONED_BITS: u64 = u64::MAX >> 1;
 
 /// A number that is stored beside the counts. The discriminants are part of the storage format.
 #[derive(Clone, Copy)]
@@ -20,7 +23,7 @@ pub enum HeadValue {
     Anticipated = 2,
     /// Good events that turned out to be late, and that later good events must make up for.
     Revoked = 3,
-    /// When the previous two are discarded.
+    /// When the previous two and `Unmatched` are discarded.
     RecoveryEnd = 4,
     /// The [`cluster::slo::ListenerSet`] of the tenant's devices, which a node does not know after a restart.
     Listeners = 5,
@@ -30,6 +33,12 @@ pub enum HeadValue {
     LastFailure = 7,
     /// The longest recent time in ms that the tenant has paused of its own accord.
     UsualPause = 8,
+    /// Abandoned messages that are not yet charged, because their devices may send them again.
+    Undecided = 9,
+    /// When they are charged.
+    UndecidedUntil = 10,
+    /// Messages of backlogs that no failure has anticipated. A node that was cut off reports its failures later.
+    Unmatched = 11,
 }
 
 impl HeadValue {
@@ -70,21 +79,27 @@ pub fn take_growth(
         sum.add(counts.combine(known, u64::saturating_sub));
         current.push((id, counts));
     };
-    let (mut new_events, mut new_recovery) = (EventCounts::default(), EventCounts::default());
+    let [mut new_events, mut failures, mut retries] = [EventCounts::default(); 3];
     for (process, counts) in events {
         grow(&mut new_events, *process, *counts);
     }
     for (process, counts) in recovery.iter().filter(|it| it.1 != RecoveryCounts::default()) {
-        let (boot, good, bad) = (!process.boot, counts.delayed, counts.failed);
-        grow(
-            &mut new_recovery,
-            GatewayId { boot, ..*process },
-            EventCounts { good, bad },
-        );
+        for (sum, bits, good, bad) in [
+            (&mut failures, FAILED_BITS, counts.delayed, counts.failed),
+            (&mut retries, ABANDONED_BITS, counts.timely, counts.abandoned),
+        ] {
+            let boot = process.boot ^ bits;
+            grow(sum, GatewayId { boot, ..*process }, EventCounts { good, bad });
+        }
     }
     let (values, absent): (Vec<_>, Vec<_>) = head.cursors.drain(..).partition(|it| it.0.node == 0);
     current.extend(absent.into_iter().take(ABSENT_MAX).chain(values));
     head.cursors = current;
-    let (delayed, failed) = (new_recovery.good, new_recovery.bad);
-    (new_events, RecoveryCounts { failed, delayed })
+    let recovery = RecoveryCounts {
+        failed: failures.bad,
+        delayed: failures.good,
+        abandoned: retries.bad,
+        timely: retries.good,
+    };
+    (new_events, recovery)
 }

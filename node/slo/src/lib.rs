@@ -12,6 +12,7 @@ mod observation;
 mod overdue;
 mod period;
 mod period_report;
+mod recovery;
 mod shard_probe;
 #[cfg(test)]
 mod tests;
@@ -63,6 +64,7 @@ async fn run(cluster: Cluster) {
         overdue::run(&cluster, objectives.clone(), report),
         shard_probe::run(&cluster, objectives.clone()),
         freeze_watch::run(&cluster),
+        recovery::learn_disruptions(&cluster),
         freshness::run(&cluster, objectives)
     );
 }

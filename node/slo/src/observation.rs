@@ -151,6 +151,7 @@ async fn sample(cluster: &Cluster, node: NodeId, since_evaluation: Duration) -> 
         recovery: BTreeMap::new(),
         listeners: BTreeMap::new(),
         connected: BTreeSet::new(),
+        disruptions: BTreeMap::new(),
     })
 }
 
