@@ -85,7 +85,8 @@ export function Connection({ device }: { device: Device }) {
     <Panel title="Connection" headerActions={<a href={to(['devices', id], { show: 'sessions' })}>History</a>}>
       <PropertyList
         properties={[
-          connection.since ? [isOn ? 'Connected' : 'Disconnected', <RelativeTime key="since" at={connection.since} />] : ['Connected', <span key="never" className="dim">no session yet</span>],
+          // A clean session leaves no time behind, so its absence does not mean that the device has never connected.
+          connection.since ? [isOn ? 'Connected' : 'Disconnected', <RelativeTime key="since" at={connection.since} />] : ['Connected', 'no'],
           ['Last message', telemetry.last_at ? <RelativeTime key="last" at={telemetry.last_at} /> : <span key="none" className="dim">none</span>],
           ...optional('Protocol', connection.protocol && `${connection.protocol.replace('mqtt-', 'MQTT ')} on node ${connection.node ?? '–'}`),
           ...optional('Gateway', deviceLink(connection.via ?? device.gateway)),
