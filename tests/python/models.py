@@ -206,6 +206,7 @@ def markers(cluster: Stamp, _: Stamp) -> None:
     eventually("the configuration applies", lambda: desired() == {"speed": 1})
     cluster.run("model", "assign", "dtmi:acme:Mill;1", "--where", "id = 'mill'")
     assert desired() == {"__t": "c", "speed": 1}
+    receives("a", 1)
     configure(2)
     receives("a", 2)
     for value in (3, 4):

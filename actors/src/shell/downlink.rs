@@ -178,8 +178,17 @@ fn desired_patch(previous: Option<&str>, change: &TwinSectionChanged) -> Option<
     let mut patch = difference(&old, &new);
     // Every patch of a component needs its marker.
     for (name, members) in &mut patch {
-        if let (Value::Object(members), Some(marker)) = (members, new.get(name).and_then(|it| it.get(MARKER_KEY))) {
-            members.insert(MARKER_KEY.to_owned(), marker.clone());
+        let component = new.get(name).and_then(Value::as_object);
+        let component = component.filter(|it| it.contains_key(MARKER_KEY));
+        let (Value::Object(members), Some(component)) = (members, component) else {
+            continue;
+        };
+        // The device has ignored the values that it received without the marker.
+        let is_newly_marked = members.contains_key(MARKER_KEY);
+        for (key, value) in component {
+            if is_newly_marked || key == MARKER_KEY {
+                members.entry(key.clone()).or_insert_with(|| value.clone());
+            }
         }
     }
     patch.insert("$version".to_owned(), change.section_version.into());
