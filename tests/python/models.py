@@ -252,6 +252,18 @@ def released_standby(cluster: Stamp, standby: Stamp) -> None:
     eventually("the assignment is replicated", lambda: api(standby, "GET", "model-assignments")["items"])
 
 
+def released_leader(cluster: Stamp, _: Stamp) -> None:
+    """During an upgrade, the new settings are refused even if the previous release leads the catalog."""
+    binary, cluster.binary = cluster.binary, os.environ["HOLDFAST_RELEASED_BIN"]
+    cluster.create(nodes=3, shards=1)
+    cluster.run("model", "put", str(FILE))
+    cluster.run("cluster", "stop", "1")
+    cluster.binary = binary
+    cluster.run("cluster", "start", "1")
+    for command in (("assign", PUMP, "--where", "true", "--standing"), ("set", PUMP, "--enforcement", "report")):
+        assert "upgrade --finish" in cluster.run("model", *command, code=65)
+
+
 def simulated_fleet(cluster: Stamp, _: Stamp) -> None:
     start(cluster)
     directory = cluster.directory.parent
@@ -271,5 +283,5 @@ def console(cluster: Stamp, _: Stamp) -> None:
 
 
 if __name__ == "__main__":
-    scenarios = [versions, writes, adoption, telemetry, components, markers, released_standby, simulated_fleet, console]
-    run_scenario(scenarios, sys.argv[1:])
+    scenarios = [versions, writes, adoption, telemetry, components, markers, simulated_fleet, console]
+    run_scenario([*scenarios, released_standby, released_leader], sys.argv[1:])

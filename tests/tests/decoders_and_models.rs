@@ -68,6 +68,14 @@ fn a_standby_of_the_previous_release_gets_nothing_that_it_cannot_apply() {
 }
 
 #[test]
+fn new_settings_are_refused_while_the_previous_release_leads() {
+    if std::env::var_os("HOLDFAST_RELEASED_BIN").is_none() {
+        return println!("not tested: HOLDFAST_RELEASED_BIN does not name the binary of the previous release");
+    }
+    run_script("HOLDFAST_PYTHON", "models.py", "released_leader");
+}
+
+#[test]
 fn mismatches_are_counted_and_units_are_shown() {
     run_script("HOLDFAST_PYTHON", "models.py", "telemetry");
 }

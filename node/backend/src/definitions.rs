@@ -107,6 +107,13 @@ impl DefinitionWriter<'_> {
         Box::pin(async move {
             let backend = self.client.backend;
             let kind = change.key().1;
+            // A catalog leader of an earlier release cannot decode the request, and so cannot reject it.
+            let lacks_level = || backend.level() < kind.properties().level;
+            if lacks_level() && backend.sync_catalog(self.client.remaining()).await && lacks_level() {
+                let reason = "not every node supports this feature yet; complete the upgrade with `holdfast cluster \
+                     upgrade --finish`";
+                return Err(DefinitionError::Conflict(reason.to_owned()));
+            }
             let awaits_leaders = kind.awaits_leaders() && matches!(change, DefinitionChange::Put { .. });
             let call = backend.admin(Some(self.by.clone()), Box::new(change).into(), self.client.remaining());
             let record = match self.client.finish(call).await.map_err(TenantCallError::Write)? {
