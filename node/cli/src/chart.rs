@@ -59,6 +59,7 @@ pub struct ChartArgs {
 }
 
 pub async fn run(args: ChartArgs, format: Format) -> Result<(), CliError> {
+    let has_unit = args.aggregate != "count";
     let request = ChartRequest {
         devices: args.ids,
         model: args.model,
@@ -76,7 +77,7 @@ pub async fn run(args: ChartArgs, format: Format) -> Result<(), CliError> {
     };
     let client = client(&args.target)?.with_deadline(LONG_OPERATION_TIMEOUT);
     let response = client.charts(&request).await?;
-    let rows = rows(&response.body);
+    let rows = rows(&response.body, has_unit);
     match format {
         Format::Json => output::json(&response.raw),
         Format::Csv => {
@@ -91,6 +92,9 @@ pub async fn run(args: ChartArgs, format: Format) -> Result<(), CliError> {
             );
         }
     }
+    if rows.is_empty() {
+        output::warn("no numeric values match; check the devices, the fields and the time range");
+    }
     for omission in &response.body.omissions {
         let field = omission.field.as_ref().map(|field| format!("{field}: "));
         let text = format!("{}{}", field.unwrap_or_default(), omission.message);
@@ -100,14 +104,15 @@ pub async fn run(args: ChartArgs, format: Format) -> Result<(), CliError> {
 }
 
 /// One row for each point, or for each line without points, in the order of [`COLUMNS`].
-fn rows(list: &ChartList) -> Vec<Vec<Value>> {
+fn rows(list: &ChartList, has_unit: bool) -> Vec<Vec<Value>> {
     let mut rows = Vec::new();
     for chart in &list.charts {
+        let unit = chart.field.unit.as_deref().filter(|_| has_unit).unwrap_or_default();
         for line in &chart.lines {
             let total = line.points.is_empty().then_some((&list.from, line.value));
             for (at, value) in line.points.iter().map(|point| (&point.at, point.value)).chain(total) {
                 let mut row = Vec::from([&chart.field.path, &line.label, at].map(|text| Value::from(text.as_str())));
-                row.extend([Value::from(value), chart.field.unit.clone().unwrap_or_default().into()]);
+                row.extend([Value::from(value), unit.into()]);
                 rows.push(row);
             }
         }
