@@ -31,6 +31,7 @@ const FIXED: Record<string, Suggestion[]> = {
 };
 /** Number of twins sampled to discover property names. */
 const SAMPLE = 50;
+const COMPONENT_MARKER = '__t';
 const DEPTH = 4;
 const SUGGESTIONS_MAX = 12;
 
@@ -39,7 +40,7 @@ export const quoted = (name: string) => (/^[A-Za-z_]\w*$/.test(name) ? name : `"
 /** The paths of all non-object values in a document. */
 export function leaves(value: Json, path: string, depth = DEPTH): string[] {
   if (!isObject(value) || depth === 0) return [path];
-  return Object.entries(value).flatMap(([name, inner]) => leaves(inner, `${path}.${quoted(name)}`, depth - 1));
+  return Object.entries(value).flatMap(([name, inner]) => (name === COMPONENT_MARKER ? [] : leaves(inner, `${path}.${quoted(name)}`, depth - 1)));
 }
 
 /** Resolves a path returned by `leaves`, such as `tags."floor-2"`, in a document. */

@@ -12,7 +12,7 @@ export const severityTone = (severity: string): Tone =>
 
 export const alarmState = ({ state, shadow }: Alarm) => (shadow ? `${state}, shadow mode` : state);
 
-export const alarmValues = ({ values }: Alarm) => Object.entries(values).map(([name, value]) => `${name.replace(/^body\./, '')} ${short(value)}`).join(', ');
+export const alarmValues = ({ values }: Alarm) => Object.entries(values).map(([name, value]) => `${name.replace(/^body\./, '')} ${short(typeof value === 'number' && !Number.isInteger(value) ? Number(value.toPrecision(7)) : value)}`).join(', ');
 
 /** `rules/new` by itself is the form for a new rule. */
 export const ruleLink = (name: string) => (name.startsWith('slo@') ? to(['slos']) : to(['rules', name], { existing: name === 'new' }));
