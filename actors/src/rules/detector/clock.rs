@@ -19,7 +19,7 @@ pub(super) struct ReadingTimes {
 pub(super) struct ReadingClock {
     now_secs: u64,
     stored_secs: u64,
-    /// The time that the values so far stand for.
+    /// The time that the values so far cover.
     covered_secs: u64,
     /// The mean interval of the values before the current burst.
     interval_secs: u64,

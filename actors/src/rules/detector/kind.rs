@@ -20,7 +20,7 @@ pub enum DetectorKind {
 impl DetectorKind {
     /// The key in a rule's definition.
     pub const KEY: &'static str = "detector";
-    /// The key that distinguishes a stored `routine` rule from a deleted one of the same name. Users never see it.
+    /// The key that distinguishes a stored `routine` rule from a deleted one of the same name. Responses omit it.
     pub const GENERATION_KEY: &'static str = "$generation";
 
     pub fn name(self) -> &'static str {
