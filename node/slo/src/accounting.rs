@@ -26,6 +26,8 @@ pub struct SloObservation {
     pub recovery: Vec<(GatewayId, RecoveryCounts)>,
     pub sampled: EventCounts,
     pub overdue: Option<OverdueCount>,
+    /// Set for a `delivery` SLO before [`actors::level::Level::SLO_PROBES`], when messages count only as they end.
+    pub skips_overdue: bool,
     /// The downtime of the shards, or of the whole cluster.
     pub down_ms: u64,
     /// How long one of `listeners` failed on all nodes.
@@ -56,6 +58,9 @@ pub fn advance(head: &mut SloHead, objective: &Objective, mut observed: SloObser
     if let Some(overdue) = observed.overdue.filter(continues) {
         events.bad += overdue.messages;
         HeadValue::OverdueUntil.write(head, overdue.until.0);
+    } else if observed.skips_overdue {
+        // Otherwise the first count would put the overdue messages of days into one minute, and raise an alarm.
+        HeadValue::OverdueUntil.write(head, observed.at.0);
     }
     if objective.indicator == SloIndicator::Ingest && recovery.failed + observed.down_ms > 0 {
         HeadValue::LastFailure.write(head, observed.at.0);
@@ -262,6 +267,13 @@ mod tests {
             };
             assert_eq!((usual_rates(period).1 * 1e5).round(), 1000.0, "{period:?}");
         }
+    }
+
+    #[test]
+    fn overdue_messages_count_from_the_end_of_an_upgrade() {
+        let mut head = SloHead::new(Timestamp(1));
+        evaluate(&mut head, "delivery", |it| it.skips_overdue = true);
+        assert_eq!(overdue_until(&head), Timestamp(5_001));
     }
 
     #[test]

@@ -32,6 +32,7 @@ pub struct ClusterSample {
     /// The time that the results of the probes cover.
     window: Duration,
     overdue: OverdueReport,
+    level: Level,
 }
 
 /// The stored heads of the SLOs' current measurements.
@@ -78,6 +79,7 @@ impl ClusterSample {
             nodes,
             window,
             overdue,
+            level: cluster.level(),
         })
     }
 
@@ -125,6 +127,7 @@ impl ClusterSample {
                 .filter_map(|(process, it)| Some((process, *it.recovery.get(tenant)?.get(&id)?)))
                 .collect(),
             overdue: self.overdue.get(slo).copied(),
+            skips_overdue: objective.indicator == SloIndicator::Delivery && self.level < Level::SLO_PROBES,
             down_ms,
             listener_down_ms,
             is_connected: !downtime.is_http_down && self.nodes.iter().any(|(_, it)| it.connected.contains(tenant)),
