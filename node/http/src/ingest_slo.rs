@@ -2,12 +2,13 @@
 //! (`docs/adr/0148`).
 
 use actix_web::dev::ServiceRequest;
-use actix_web::{web, HttpMessage as _, HttpResponse};
+use actix_web::{web, HttpMessage as _, HttpResponse, ResponseError as _};
 use actors::id::TenantId;
 use cluster::slo::{is_probe_source, PROBE_DEVICE};
 use cluster::Cluster;
 
 use crate::context::HttpAppState;
+use crate::problem::{HttpProblem, ProblemKind};
 
 /// Marks a request that the metrics omit.
 pub struct ProbeRequest;
@@ -28,7 +29,7 @@ pub async fn answer_probe(request: &ServiceRequest) -> Option<HttpResponse> {
         if cluster.freshness().serves_devices() && cluster.accept_probe().await {
             HttpResponse::Created().finish()
         } else {
-            HttpResponse::ServiceUnavailable().finish()
+            HttpProblem::new(ProblemKind::NoLeader, "the node cannot commit telemetry").error_response()
         },
     )
 }
