@@ -24,6 +24,8 @@ pub struct SloObservation {
     /// The running counts of each process that responded.
     pub counters: Vec<(GatewayId, EventCounts)>,
     pub recovery: Vec<(GatewayId, RecoveryCounts)>,
+    /// Whether a node did not respond.
+    pub has_silent_node: bool,
     pub sampled: EventCounts,
     pub overdue: Option<OverdueCount>,
     /// Set for a `delivery` SLO before [`actors::level::Level::SLO_PROBES`], when messages count only as they end.
@@ -79,7 +81,8 @@ pub fn advance(head: &mut SloHead, objective: &Objective, mut observed: SloObser
         recovery.failed += unseen;
         // Those that are part of the charge for downtime are not deferred.
         recovery.abandoned = recovery.abandoned.min(events.bad - charge).min(recovery.failed);
-        reconcile(head, (observed.at, threshold), &mut events, recovery);
+        let times = (observed.at, threshold);
+        reconcile(head, times, &mut events, recovery, observed.has_silent_node);
     }
 
     let ended = (observed.at.0 / MINUTE_MS).saturating_sub(head.totals.time_ms / MINUTE_MS);

@@ -39,6 +39,8 @@ pub enum HeadValue {
     UndecidedUntil = 10,
     /// Messages of backlogs that no failure has anticipated. A node that was cut off reports its failures later.
     Unmatched = 11,
+    /// When they are discarded at the latest.
+    UnmatchedUntil = 12,
 }
 
 impl HeadValue {

@@ -29,6 +29,7 @@ pub struct ClusterSample {
     at: Timestamp,
     clock_steps: ClockSteps,
     nodes: Vec<(NodeId, NodeProbeSample)>,
+    has_silent_node: bool,
     /// The time that the results of the probes cover.
     window: Duration,
     overdue: OverdueReport,
@@ -72,11 +73,13 @@ impl ClusterSample {
         let samples = catalog
             .present()
             .map(async |(node, _)| Some((node, sample(cluster, node, window).await.ok()?)));
-        let nodes = join_all(samples).await.into_iter().flatten().collect();
+        let samples = join_all(samples).await;
+        let has_silent_node = samples.iter().any(Option::is_none);
         Ok(Self {
             at: cluster.clock().now(),
             clock_steps: cluster.clock().steps(),
-            nodes,
+            nodes: samples.into_iter().flatten().collect(),
+            has_silent_node,
             window,
             overdue,
             level: cluster.level(),
@@ -126,6 +129,7 @@ impl ClusterSample {
             recovery: processes
                 .filter_map(|(process, it)| Some((process, *it.recovery.get(tenant)?.get(&id)?)))
                 .collect(),
+            has_silent_node: self.has_silent_node,
             overdue: self.overdue.get(slo).copied(),
             skips_overdue: objective.indicator == SloIndicator::Delivery && self.level < Level::SLO_PROBES,
             down_ms,

@@ -17,6 +17,8 @@ use crate::cursors::HeadValue;
 const RETRY_WAIT_MAX: Duration = Duration::from_secs(60);
 /// The time that a node needs to date and report a backlog.
 const REPORT_DELAY: Duration = Duration::from_secs(9);
+/// The time in which a node that responds reports the messages that a backlog on another node has replaced.
+const MATCH_PERIOD: Duration = Duration::from_secs(20);
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 const ASK_INTERVAL: Duration = Duration::from_millis(500);
 /// Of the uptime.
@@ -60,13 +62,22 @@ pub fn reconcile(
     (at, threshold): (Timestamp, Duration),
     events: &mut EventCounts,
     recovery: RecoveryCounts,
+    has_silent_node: bool,
 ) {
     let is_recovering = at.0 < HeadValue::RecoveryEnd.read(head);
     let pending = |value: HeadValue| if is_recovering { value.read(head) } else { 0 };
     let anticipated = pending(HeadValue::Anticipated) + recovery.failed - recovery.abandoned;
     let revoked = pending(HeadValue::Revoked) + recovery.delayed;
     let unanticipated = recovery.delayed.saturating_sub(anticipated);
-    let returned = pending(HeadValue::Unmatched) + unanticipated + recovery.timely;
+    let mut returned = unanticipated + recovery.timely;
+    // A backlog must not excuse the messages that a later incident loses.
+    let is_matchable = at.0 < HeadValue::UnmatchedUntil.read(head);
+    if returned > 0 || is_matchable && has_silent_node {
+        HeadValue::UnmatchedUntil.write(head, at.0 + MATCH_PERIOD.as_millis() as u64);
+    }
+    if is_matchable {
+        returned += pending(HeadValue::Unmatched);
+    }
 
     let earlier = HeadValue::Undecided.read(head);
     let is_expired = at.0 >= HeadValue::UndecidedUntil.read(head);
@@ -122,10 +133,35 @@ mod tests {
                     timely,
                 };
                 let times = (Timestamp(number * 5_000), Duration::from_secs(3));
-                reconcile(&mut head, times, &mut events, recovery);
+                reconcile(&mut head, times, &mut events, recovery, false);
                 bad += events.bad;
             }
             assert_eq!(bad, expected);
+        }
+    }
+
+    #[test]
+    fn a_backlog_replaces_much_later_failures_only_if_a_node_was_silent() {
+        for (has_silent_node, expected) in [(false, 100), (true, 0)] {
+            let (mut head, mut bad) = (SloHead::new(Timestamp(1)), 0);
+            for number in 1..=20 {
+                let timely = if number == 1 { 150 } else { 0 };
+                let failed = if number == 12 { 100 } else { 0 };
+                let mut events = EventCounts {
+                    good: timely,
+                    bad: failed,
+                };
+                let recovery = RecoveryCounts {
+                    failed,
+                    delayed: 0,
+                    abandoned: failed,
+                    timely,
+                };
+                let times = (Timestamp(number * 5_000), Duration::from_secs(3));
+                reconcile(&mut head, times, &mut events, recovery, has_silent_node && number < 12);
+                bad += events.bad;
+            }
+            assert_eq!(bad, expected, "{has_silent_node}");
         }
     }
 }
