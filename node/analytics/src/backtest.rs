@@ -51,7 +51,7 @@ async fn evaluate(client: TenantClient<'_>, mut rule: Rule, range: TimeRange) ->
         rules,
         range,
         cpu_time: Duration::ZERO,
-        spans_ms: Vec::new(),
+        spans: Vec::new(),
         referenced: BTreeMap::new(),
         view: BacktestView {
             from: rfc3339::text(range.from),
@@ -97,11 +97,32 @@ struct BacktestRun {
     groups: Option<GroupBacktest>,
     range: TimeRange,
     cpu_time: Duration,
-    /// The time that each device's readings cover.
-    spans_ms: Vec<u64>,
+    spans: Vec<DeviceSpan>,
     /// Values that the rule referenced, and whether any message contained them.
     referenced: BTreeMap<String, bool>,
     view: BacktestView,
+}
+
+/// The time that a device's readings cover.
+struct DeviceSpan {
+    ms: u64,
+    messages: u64,
+    /// Whether they have a value that the rule uses.
+    is_relevant: bool,
+}
+
+/// The median over all messages, which ignores a device with a wrong clock, and one that has hardly sent anything.
+fn typical_span_ms(mut spans: Vec<DeviceSpan>) -> Option<u64> {
+    if spans.iter().any(|span| span.is_relevant) {
+        spans.retain(|span| span.is_relevant);
+    }
+    spans.sort_unstable_by_key(|span| span.ms);
+    let (half, mut seen) = (spans.iter().map(|span| span.messages).sum::<u64>() / 2, 0);
+    let median = spans.iter().find(|span| {
+        seen += span.messages;
+        seen > half
+    });
+    median.map(|span| span.ms)
 }
 
 impl BacktestRun {
@@ -137,7 +158,7 @@ impl BacktestRun {
                 .or_else(|| Some(json.clone()))
         });
         let mut backtest = Backtest::new(key.clone(), documents, self.rules.clone(), from.max(created_at));
-        let mut after_seq = 0;
+        let (mut after_seq, earlier_messages) = (0, self.view.messages);
         let mut batch = Vec::<TelemetryRow>::new();
         loop {
             let query = TelemetryQuery {
@@ -171,7 +192,11 @@ impl BacktestRun {
         self.cpu_time += started.elapsed();
         backtest.advance_to(to);
         self.view.devices += 1;
-        self.spans_ms.extend(backtest.covered_ms());
+        self.spans.extend(backtest.covered_ms().map(|ms| DeviceSpan {
+            ms,
+            messages: self.view.messages - earlier_messages,
+            is_relevant: backtest.referenced_fields.iter().any(|(_, has)| *has),
+        }));
         if let Some(groups) = &mut self.groups {
             groups.add(&mut backtest);
         }
@@ -207,10 +232,8 @@ impl BacktestRun {
         }
         // A silence rule raises alarms when there are no readings.
         let period_ms = self.rule.silent_ms.map(|_| self.range.to.0 - self.range.from.0);
-        // The median ignores devices with a wrong clock.
-        self.spans_ms.sort_unstable();
         let span_ms = period_ms
-            .or(self.spans_ms.get(self.spans_ms.len() / 2).copied())
+            .or(typical_span_ms(self.spans))
             .map(|ms| ms.max(1).next_multiple_of(1000));
         self.view.covered = span_ms.map(|ms| actors::wire::duration::show(Duration::from_millis(ms)));
         self.view.alarms_per_day = span_ms.map(|ms| self.view.alarms as f64 * 86_400_000.0 / ms as f64);
@@ -221,5 +244,30 @@ impl BacktestRun {
         }
         self.view.unevaluated = unevaluated::views(self.rule.unevaluated.counts());
         self.view
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_covered_time_ignores_unusual_and_unrelated_devices() {
+        let typical = |spans: &[(u64, u64, bool)]| {
+            let spans = spans.iter().map(|&(ms, messages, is_relevant)| DeviceSpan {
+                ms,
+                messages,
+                is_relevant,
+            });
+            typical_span_ms(spans.collect())
+        };
+        assert_eq!(typical(&[(900, 24, true), (0, 1, true), (0, 1, true)]), Some(900));
+        assert_eq!(typical(&[(900, 24, true), (5, 500, false)]), Some(900));
+        assert_eq!(
+            typical(&[(900, 24, true), (901, 24, true), (1 << 40, 24, true)]),
+            Some(901)
+        );
+        assert_eq!(typical(&[(900, 24, false)]), Some(900));
+        assert_eq!(typical(&[]), None);
     }
 }
