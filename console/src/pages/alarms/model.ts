@@ -12,7 +12,10 @@ export const severityTone = (severity: string): Tone =>
 
 export const alarmState = ({ state, shadow }: Alarm) => (shadow ? `${state}, shadow mode` : state);
 
-export const alarmValues = ({ values }: Alarm) => Object.entries(values).map(([name, value]) => `${name.replace(/^body\./, '')} ${short(typeof value === 'number' && !Number.isInteger(value) ? Number(value.toPrecision(7)) : value)}`).join(', ');
+/** Shortens only the fraction. */
+const rounded = (value: number) => Number(Math.abs(value) < 10_000 ? value.toPrecision(7) : value.toFixed(3));
+
+export const alarmValues = ({ values }: Alarm) => Object.entries(values).map(([name, value]) => `${name.replace(/^body\./, '')} ${short(typeof value === 'number' ? rounded(value) : value)}`).join(', ');
 
 /** `rules/new` by itself is the form for a new rule. */
 export const ruleLink = (name: string) => (name.startsWith('slo@') ? to(['slos']) : to(['rules', name], { existing: name === 'new' }));
