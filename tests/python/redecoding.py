@@ -31,7 +31,7 @@ def components(cluster: Stamp, _: Stamp) -> None:
     (line,) = api(cluster, "GET", f"telemetry-series?device=logger&value=body.temp&component={outlet}")["series"]
     assert [point["avg"] for point in line["points"]] == [20]
     store(cluster, "boiler", [pack], content_type="application/senml+json")
-    assert alarms(cluster, "hot") == {"boiler": {"body.temp": 95}}
+    assert alarms(cluster, "hot") == {"boiler": {"body.temp": 95, "component": inlet}}
 
 
 def check(cluster: Stamp, rows: int, total: float | None, rolled_up: float) -> None:
