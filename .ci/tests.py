@@ -30,6 +30,8 @@ NO_NETEM = "this kernel has no netem"
 
 # Jobs that run exclusively, by their printed names. They saturate the machine, which would starve other clusters.
 ALONE = (
+    # Two clusters, and drills that refuse to start if the baseline is slow.
+    "tests::client_console::drills_are_started_followed_and_stopped",
     "tests::operator_limits",
     "tests::fault_grow::scales_from_three_to_five_and_back_under_load",
     "tests::fault_overload::connect_storm_does_not_affect_connected_devices",
