@@ -72,11 +72,12 @@ pub fn reconcile(
     let mut returned = unanticipated + recovery.timely;
     // A backlog must not excuse the messages that a later incident loses.
     let is_matchable = at.0 < HeadValue::UnmatchedUntil.read(head);
-    if returned > 0 || is_matchable && has_silent_node {
-        HeadValue::UnmatchedUntil.write(head, at.0 + MATCH_PERIOD.as_millis() as u64);
-    }
+    let is_extended = returned > 0 || is_matchable && has_silent_node;
     if is_matchable {
         returned += pending(HeadValue::Unmatched);
+    }
+    if is_extended {
+        HeadValue::UnmatchedUntil.write(head, at.0 + MATCH_PERIOD.as_millis() as u64);
     }
 
     let earlier = HeadValue::Undecided.read(head);
