@@ -68,6 +68,7 @@ fn a_standby_of_the_previous_release_gets_nothing_that_it_cannot_apply() {
 }
 
 #[test]
+#[ignore = "part of make soak"]
 fn new_settings_are_refused_while_the_previous_release_leads() {
     if std::env::var_os("HOLDFAST_RELEASED_BIN").is_none() {
         return println!("not tested: HOLDFAST_RELEASED_BIN does not name the binary of the previous release");
