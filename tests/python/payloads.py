@@ -86,8 +86,8 @@ def formats(cluster: Stamp, _: Stamp) -> None:
         good, bad = api(cluster, "GET", f"devices/{device}/telemetry")["items"]
         assert base64.b64decode(good["body_base64"]) == payload and "body" not in good and bad["decode_error"]
         assert [point["avg"] for point in series(cluster, device, "body.t")["points"]] == [80.3]
-    expected = {device: {"body.t": 80.3} for device in sent}
-    assert alarms(cluster, "hot") == {**expected, "senml": {"body.t": 80.3, "component": "urn:dev:1:"}}
+    values = {device: {"body.t": 80.3} for device in sent}
+    assert alarms(cluster, "hot") == {**values, "senml": {"body.t": 80.3, "component": "urn:dev:1:"}}
     assert cluster.metric("holdfast_decode_errors_total") == 4
     assert cluster.result("decoder", "test")["failed"] == 4
     good, bad = cluster.result("decoder", "test", "meters")["examples"]
