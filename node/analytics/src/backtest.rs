@@ -111,15 +111,17 @@ struct DeviceSpan {
     is_relevant: bool,
 }
 
-/// The median over all messages, which ignores a device with a wrong clock, and one that has hardly sent anything.
+/// The median over the devices, which ignores one with a wrong clock. A device with very few messages counts less.
 fn typical_span_ms(mut spans: Vec<DeviceSpan>) -> Option<u64> {
+    const FULL_WEIGHT_MESSAGES: u64 = 10;
+    let weight = |span: &DeviceSpan| span.messages.min(FULL_WEIGHT_MESSAGES);
     if spans.iter().any(|span| span.is_relevant) {
         spans.retain(|span| span.is_relevant);
     }
     spans.sort_unstable_by_key(|span| span.ms);
-    let (half, mut seen) = (spans.iter().map(|span| span.messages).sum::<u64>() / 2, 0);
+    let (half, mut seen) = (spans.iter().map(weight).sum::<u64>() / 2, 0);
     let median = spans.iter().find(|span| {
-        seen += span.messages;
+        seen += weight(span);
         seen > half
     });
     median.map(|span| span.ms)
@@ -268,6 +270,7 @@ mod tests {
             Some(901)
         );
         assert_eq!(typical(&[(900, 24, false)]), Some(900));
+        assert_eq!(typical(&[(900, 24, true), (900, 24, true), (5, 500, true)]), Some(900));
         assert_eq!(typical(&[]), None);
     }
 }
