@@ -178,6 +178,8 @@ impl Level {
     pub const SLO_PROBES: Self = Self(3);
     /// Rules have the anomaly detector `routine`.
     pub const ROUTINE_DETECTOR: Self = Self(3);
+    /// The catalog stores profiles, and devices have a profile and its state.
+    pub const PROFILES: Self = Self(3);
     /// The highest level that this binary supports.
     pub const MAX_SUPPORTED: Self = Self(3);
 

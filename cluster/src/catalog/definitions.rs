@@ -341,6 +341,7 @@ mod tests {
             (EdgeSettings, 3, 1_000, 8),
             (ModelSettings, 3, 1_000, 1),
             (ModelAssignment, 3, 100, 16),
+            (Profile, 3, 64, 128),
         ];
         let decode = |index: usize| codec::decode::<DefinitionKind>(&codec::encode(&(index as u32))).ok();
         assert_eq!(decode(kinds.len()), None, "add the new kind to the table");

@@ -84,6 +84,7 @@ pub fn not_found(kind: DefinitionKind, name: &str) -> HttpProblem {
         Rule | Table => ProblemKind::RuleNotFound,
         Model => ProblemKind::ModelNotFound,
         Decoder => ProblemKind::DecoderNotFound,
+        Profile => ProblemKind::ProfileNotFound,
         Slo => ProblemKind::SloNotFound,
         Dashboard => ProblemKind::DashboardNotFound,
         Edge => ProblemKind::EdgeNotFound,

@@ -99,6 +99,7 @@ kinds! {
     DashboardNotFound = 404 "dashboard-not-found" "The tenant has no such dashboard";
     AssignmentNotFound = 404 "assignment-not-found" "The tenant has no such standing assignment";
     DecoderNotFound = 404 "decoder-not-found" "The tenant has no such decoder";
+    ProfileNotFound = 404 "profile-not-found" "There is no such profile";
     AlarmNotFound = 404 "alarm-not-found" "There is no such alarm or notification";
     RetentionPolicyNotFound = 404 "retention-policy-not-found" "The tenant has no such retention policy";
     ErasureNotFound = 404 "erasure-not-found" "The tenant has no such erasure";

@@ -59,6 +59,8 @@ pub enum DefinitionKind {
     ModelSettings,
     /// An [`actors::payload::StandingAssignment`], under the id of its condition.
     ModelAssignment,
+    /// Maps the topics of existing devices to telemetry, twin and commands.
+    Profile,
 }
 
 /// Replicas enforce the limits when they apply a change, so changing one requires a feature level.
@@ -95,6 +97,7 @@ impl DefinitionKind {
             Self::ModelSettings => ("model settings", Level::MODEL_ADOPTION, 1_000, 1 << 10),
             Self::ModelAssignment => ("model assignment", Level::MODEL_ADOPTION, 100, 16 << 10),
             Self::Decoder => ("decoder", Level::INSIGHT, 32, 256 << 10),
+            Self::Profile => ("profile", Level::PROFILES, 64, 128 << 10),
             Self::Slo => ("slo", Level::METERING, 20, crate::slo::DEFINITION_BYTES_MAX),
             Self::Dashboard => ("dashboard", Level::DASHBOARDS, 100, 64 << 10),
             Self::Settings => ("settings", Level::SETTINGS, 1, 256 << 10),
@@ -124,7 +127,7 @@ impl DefinitionKind {
             Restore | RootKeyUse | NodeSettings | StampRetention | StoreMarker | TestRun | TestDrain
             | StampDeviceRoots => false,
             Route | Rule | Table | RetentionPolicy | Conflict | Allocation | Edge | DeviceCa | Model | Decoder
-            | Slo | Dashboard | Settings | EdgeSettings | ModelSettings | ModelAssignment => true,
+            | Slo | Dashboard | Settings | EdgeSettings | ModelSettings | ModelAssignment | Profile => true,
         }
     }
 
@@ -135,7 +138,7 @@ impl DefinitionKind {
             Route | Rule | Slo => true,
             Table | Restore | RootKeyUse | RetentionPolicy | Conflict | Allocation | Edge | EdgeSettings | DeviceCa
             | Model | Decoder | Dashboard | Settings | NodeSettings | StampRetention | StoreMarker | TestRun
-            | TestDrain | StampDeviceRoots | ModelSettings | ModelAssignment => false,
+            | TestDrain | StampDeviceRoots | ModelSettings | ModelAssignment | Profile => false,
         }
     }
 
@@ -143,7 +146,7 @@ impl DefinitionKind {
     pub fn awaits_leaders(self) -> bool {
         use DefinitionKind::*;
         match self {
-            Rule | Table | Model | ModelSettings | ModelAssignment | Decoder | Slo | Dashboard => true,
+            Rule | Table | Model | ModelSettings | ModelAssignment | Decoder | Slo | Dashboard | Profile => true,
             Route | Restore | RootKeyUse | RetentionPolicy | Conflict | Allocation | Edge | EdgeSettings | DeviceCa
             | Settings | NodeSettings | StampRetention | StoreMarker | TestRun | TestDrain | StampDeviceRoots => false,
         }
@@ -156,7 +159,7 @@ impl DefinitionKind {
             DeviceCa => true,
             Route | Rule | Table | Restore | RootKeyUse | RetentionPolicy | Conflict | Allocation | Edge
             | EdgeSettings | Model | Decoder | Slo | Dashboard | Settings | NodeSettings | StampRetention
-            | StoreMarker | TestRun | TestDrain | StampDeviceRoots | ModelSettings | ModelAssignment => false,
+            | StoreMarker | TestRun | TestDrain | StampDeviceRoots | ModelSettings | ModelAssignment | Profile => false,
         }
     }
 
@@ -165,7 +168,7 @@ impl DefinitionKind {
         let subject = match self {
             Route => "a route name",
             Edge | EdgeSettings => "the name of an edge",
-            Rule | Table | Decoder | Slo | Dashboard => "a name",
+            Rule | Table | Decoder | Slo | Dashboard | Profile => "a name",
             // These names are generated, or validated with the content.
             Restore | RootKeyUse | RetentionPolicy | Conflict | Allocation | DeviceCa | Model | Settings
             | NodeSettings | StampRetention | StoreMarker | TestRun | TestDrain | StampDeviceRoots | ModelSettings
