@@ -2,9 +2,13 @@
 //!
 //! It authenticates and authorizes the client, and commits a new session generation before sending the CONNACK.
 
+mod attempt;
 mod authorize;
+mod commit;
 mod connack;
+mod identify;
 mod open_session;
+mod will;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +34,7 @@ use crate::shared::GatewayContext;
 use crate::socket::Socket;
 use crate::stream::ClientStream;
 use crate::{metrics, probe, trace, turn_away};
-use authorize::{open, unknown_client_rejection, ConnectDenial};
+use attempt::{unknown_client_rejection, ConnectAttempt, ConnectDenial};
 use connack::{accept, reject, write_connack, write_rejection};
 
 /// A client with a committed session.
@@ -135,7 +139,15 @@ async fn respond(
             }
         };
     }
-    let opened = open(shared, &protocol, &request, peer, socket.stream(), tracer).await;
+    let attempt = ConnectAttempt {
+        shared,
+        protocol: &protocol,
+        request: &request,
+        peer,
+        stream: socket.stream(),
+        tracer,
+    };
+    let opened = attempt.open().await;
     match opened {
         Ok(opened) => {
             metrics::connect(protocol.name(), "accepted");

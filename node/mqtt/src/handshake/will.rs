@@ -1,0 +1,33 @@
+//! The third step of a CONNECT: converts the client's will into the message that the device actor stores.
+
+use actors::device::{check_telemetry, Will};
+use actors::wire::topic;
+use node_auth::identity::ClaimedIdentity;
+use rmqtt_codec::types::QoS;
+
+use super::attempt::ConnectAttempt;
+use crate::connect::WillRequest;
+use crate::reasons::ConnectRejection;
+
+impl ConnectAttempt<'_> {
+    pub(super) fn will(&self, identity: &ClaimedIdentity) -> Result<Option<Will>, ConnectRejection> {
+        let will = self.request.will.as_ref();
+        let will = will.filter(|will| !topic::is_bridge_state(&will.topic));
+        will.map(|will| will_of(identity, will)).transpose()
+    }
+}
+
+fn will_of(identity: &ClaimedIdentity, will: &WillRequest) -> Result<Will, ConnectRejection> {
+    if will.qos == QoS::ExactlyOnce {
+        return Err(ConnectRejection::WillQos);
+    }
+    let target = identity.dialect.parse_publish(&identity.device, &will.topic);
+    let target = target.map_err(|_| ConnectRejection::WillTopic)?;
+    let telemetry = crate::publish::telemetry(target, will.content_type.as_ref(), &will.properties, &will.payload);
+    let telemetry = telemetry.ok_or(ConnectRejection::WillTopic)?;
+    check_telemetry(&telemetry).map_err(|_| ConnectRejection::WillInvalid)?;
+    Ok(Will {
+        delay_secs: will.delay_secs,
+        telemetry,
+    })
+}
