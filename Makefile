@@ -15,7 +15,10 @@ ROCKSDB_LIB_DIR ?= $(abspath $(HOLDFAST_CACHE))/rocksdb
 CARGO_TARGET_DIR ?= $(HOLDFAST_CACHE)/target
 HOLDFAST_PYTHON ?= $(HOLDFAST_CACHE)/venv/bin/python
 HOLDFAST_PYTHON_AZURE ?= $(HOLDFAST_CACHE)/venv-azure/bin/python
+HOLDFAST_PYTHON_SPARKPLUG ?= $(HOLDFAST_CACHE)/venv-sparkplug/bin/python
+HOLDFAST_PYTHON_THINGSBOARD ?= $(HOLDFAST_CACHE)/venv-thingsboard/bin/python
 export ROCKSDB_LIB_DIR CARGO_TARGET_DIR HOLDFAST_PYTHON HOLDFAST_PYTHON_AZURE
+export HOLDFAST_PYTHON_SPARKPLUG HOLDFAST_PYTHON_THINGSBOARD
 
 export CARGO_BUILD_JOBS ?= $(shell .ci/build-jobs.sh)
 # For `make explore`, `make fuzz` and `make soak`. The zeros keep the seed ranges of two runs apart.

@@ -29,6 +29,11 @@ payloads=('cbor2==6.3.0' 'grpcio-tools==1.86.1' 'scikit-learn==1.9.1')
 trino='trino-server=434'
 # Azure's device SDK. It needs a separate environment because it requires a different paho-mqtt version.
 azure='azure-iot-device==2.14.0'
+# The device SDK of AWS IoT.
+aws='awsiotsdk==1.31.0'
+# These clients need separate environments: the first replaces paho-mqtt with a fork, the second requires version 1.
+thingsboard=('tb-mqtt-client==1.13.14' 'tb-paho-mqtt-client==2.1.2' 'mmh3==5.3.2')
+sparkplug='pysparkplug==0.6.1'
 # Azure's service SDKs, and their undeclared dependency six.
 azure_hub=('azure-iot-hub==2.7.0' 'azure-eventhub==5.15.1' 'six==1.17.0' 'azure-storage-blob==12.31.1')
 # Azure's Node.js SDKs use AMQP. playwright-core drives a browser, axe-core checks accessibility, and eslint lints
@@ -115,16 +120,15 @@ install_pinned() {
   printf '%s\n' "$*" >"$venv/$name"
 }
 
-# Some tests run devices on the unmodified Azure SDK.
-install_azure() {
-  local venv=$cache/venv-azure
-  if [ -x "$venv/bin/python" ] && "$venv/bin/python" -c 'import azure.iot.device' 2>/dev/null; then
-    return 0
-  fi
-  log "installing $azure into $venv"
-  rm -rf "$venv"
-  python3 -m venv "$venv"
-  "$venv/bin/python" -m pip install --quiet --disable-pip-version-check "$azure"
+# install_isolated NAME PACKAGE…: installs a client that conflicts with $paho into $cache/venv-NAME.
+install_isolated() {
+  local venv=$cache/venv-$1
+  shift
+  if [ -x "$venv/bin/python" ] && [ "$(cat "$venv/wanted" 2>/dev/null)" = "$*" ]; then return 0; fi
+  log "installing $* into $venv"
+  [ -x "$venv/bin/python" ] || python3 -m venv --clear "$venv"
+  "$venv/bin/python" -m pip install --quiet --disable-pip-version-check "$@"
+  printf '%s\n' "$*" >"$venv/wanted"
 }
 
 # Some tests run applications on the unmodified Azure service SDKs. Their uamqp dependency takes many
@@ -249,7 +253,10 @@ install_pinned mail "$mail"
 install_pinned analytics "${analytics[@]}"
 install_pinned sql-clients "${sql_clients[@]}"
 install_pinned payloads "${payloads[@]}"
-install_azure
+install_pinned aws "$aws"
+install_isolated thingsboard "${thingsboard[@]}"
+install_isolated sparkplug "$sparkplug"
+install_isolated azure "$azure"
 install_azure_hub
 install_node_modules
 # Linters for the deployment files and the Python code.
