@@ -6,7 +6,7 @@ use base64::prelude::{Engine, BASE64_STANDARD};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::{MessageFields, PayloadFormat, ProtobufSchema};
+use super::{influx, is_json, is_through_profile, without_bom, MessageFields, PayloadFormat, ProtobufSchema};
 use crate::device::TelemetryMessage;
 use crate::expr::{Expr, ExprDialect};
 
@@ -69,7 +69,13 @@ impl PayloadDecoder {
             "json" => PayloadCodec::Schemaless(PayloadFormat::Json),
             "cbor" => PayloadCodec::Schemaless(PayloadFormat::Cbor),
             "senml" | "senml-json" | "senml-cbor" => PayloadCodec::Schemaless(PayloadFormat::Senml),
-            other => return Err(format!("format must be cbor, senml, protobuf or json, not {other:?}")),
+            "text" => PayloadCodec::Schemaless(PayloadFormat::Text),
+            "influx" => PayloadCodec::Schemaless(PayloadFormat::Influx),
+            other => {
+                return Err(format!(
+                    "format must be cbor, senml, protobuf, text, influx or json, not {other:?}"
+                ))
+            }
         };
         if matches!(codec, PayloadCodec::Schemaless(_)) && spec.descriptor.or(spec.message).is_some() {
             return Err("descriptor and message belong to the format protobuf".to_owned());
@@ -134,7 +140,7 @@ impl FromIterator<Arc<PayloadDecoder>> for DecoderSet {
 }
 
 impl DecoderSet {
-    /// Only content types select a format.
+    /// Only the message selects its format.
     pub const NONE: &'static Self = &Self(Vec::new());
 
     /// In order of precedence: those with a condition first, then by name.
@@ -152,6 +158,7 @@ impl DecoderSet {
         let configured = self.decoder_of(device, message).map(PayloadDecoder::format);
         configured
             .or_else(|| declared_format(message))
+            .or_else(|| is_through_profile(message).then(|| detected_format(&message.body)))
             .unwrap_or(PayloadFormat::Json)
     }
 
@@ -177,11 +184,23 @@ impl DecoderSet {
     }
 }
 
+/// Devices with a profile mix JSON and text, and rarely send a content type. Native messages are never detected, so that
+/// stored ones keep their values.
+fn detected_format(bytes: &[u8]) -> PayloadFormat<'static> {
+    match without_bom(bytes).trim_ascii_start() {
+        _ if bytes.is_empty() => PayloadFormat::Json,
+        [b'{', ..] => PayloadFormat::Json,
+        [b'[', ..] if is_json(bytes) => PayloadFormat::Json,
+        _ if influx::is_from_telegraf(bytes) => PayloadFormat::Influx,
+        _ => PayloadFormat::Text,
+    }
+}
+
 fn declared_format(message: &TelemetryMessage) -> Option<PayloadFormat<'static>> {
     let essence = message.content_type.as_deref()?.split(';').next()?.trim().as_bytes();
     let ends_with =
         |suffix: &&str| essence[essence.len().saturating_sub(suffix.len())..].eq_ignore_ascii_case(suffix.as_bytes());
-    let formats: [(&[&str], _); 4] = [
+    let formats: [(&[&str], _); 6] = [
         (&["/json"], PayloadFormat::Json),
         (
             &["/senml+json", "/senml+cbor", "/sensml+json", "/sensml+cbor"],
@@ -189,6 +208,9 @@ fn declared_format(message: &TelemetryMessage) -> Option<PayloadFormat<'static>>
         ),
         (&["/cbor", "+cbor"], PayloadFormat::Cbor),
         (&["+json"], PayloadFormat::Json),
+        // `text/plain` is not listed: clients also send JSON with it.
+        (&["/vnd.holdfast.value"], PayloadFormat::Text),
+        (&["/vnd.influx.line-protocol"], PayloadFormat::Influx),
     ];
     formats
         .into_iter()

@@ -7,6 +7,7 @@ mod assignment;
 mod cbor;
 mod decoder;
 mod fields;
+mod influx;
 mod model;
 mod protobuf;
 mod senml;
@@ -14,6 +15,7 @@ mod senml_names;
 mod senml_readings;
 #[cfg(test)]
 mod tests;
+mod text;
 
 use serde_json::Value as Json;
 
@@ -26,12 +28,17 @@ pub use protobuf::ProtobufSchema;
 pub use senml_readings::SenmlReading;
 
 use crate::device::TelemetryMessage;
+use crate::level::Level;
 use crate::time::Timestamp;
 
+/// The property with the topic of a message that arrived through a profile.
+pub const TOPIC_PROPERTY: &str = "hf-topic";
 /// Maximum nesting of a CBOR, SenML or Protobuf payload.
 pub const DEPTH_MAX: usize = 32;
 /// Maximum number of values in such a payload, including arrays and objects.
 pub const VALUES_MAX: usize = 10_000;
+/// The archive repeats a message's properties for each reading. This limits their total size, relative to the message.
+const EXPANSION_MAX: usize = 64;
 
 #[derive(Clone, Copy, Debug)]
 pub enum PayloadFormat<'a> {
@@ -41,6 +48,10 @@ pub enum PayloadFormat<'a> {
     /// In JSON or CBOR.
     Senml,
     Protobuf(&'a ProtobufSchema),
+    /// A single value, such as `21.5` or `ON`.
+    Text,
+    /// The InfluxDB line protocol.
+    Influx,
 }
 
 /// Why a payload could not be decoded.
@@ -50,9 +61,9 @@ pub struct PayloadError(String);
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct DecodedPayload {
-    /// For SenML, the records as they were sent.
+    /// For a pack, the records or lines in the order in which they were sent.
     pub body: Json,
-    /// Only for SenML: the values of each time and component, oldest first.
+    /// Only if [`PayloadFormat::has_readings`]: the values of each time and component, oldest first.
     pub readings: Vec<SenmlReading>,
 }
 
@@ -71,7 +82,22 @@ impl PayloadFormat<'_> {
             Self::Cbor => "cbor",
             Self::Senml => "senml",
             Self::Protobuf(_) => "protobuf",
+            Self::Text => "text",
+            Self::Influx => "influx",
         }
+    }
+
+    /// The level from which a decoder can name the format.
+    pub fn level(self) -> Level {
+        match self {
+            Self::Json | Self::Cbor | Self::Senml | Self::Protobuf(_) => Level::INSIGHT,
+            _ => Level::PROFILES,
+        }
+    }
+
+    /// Whether a message is a *pack*: it has readings, each with its own time and component.
+    pub fn has_readings(self) -> bool {
+        matches!(self, Self::Senml | Self::Influx)
     }
 
     pub fn is_json(self) -> bool {
@@ -85,11 +111,23 @@ impl PayloadFormat<'_> {
             Self::Cbor => cbor::decode(&message.body)?,
             Self::Senml => return senml::decode(message, stored_at),
             Self::Protobuf(schema) => schema.decode(&message.body)?,
+            Self::Text => text::decode(&message.body)?,
+            Self::Influx => return influx::decode(message),
         };
         Ok(DecodedPayload {
             body,
             readings: Vec::new(),
         })
+    }
+
+    /// Whether the message counts as undecodable. `None` if only [`Self::decode`] can tell.
+    pub(crate) fn is_undecodable(self, message: &TelemetryMessage) -> Option<bool> {
+        match self {
+            // For a native message, JSON is only a guess.
+            Self::Json => Some(is_through_profile(message) && !message.body.is_empty() && !is_json(&message.body)),
+            Self::Text => Some(text::read(&message.body).is_err()),
+            _ => None,
+        }
     }
 
     /// Validates the whole payload like [`Self::decode`], but builds only the top-level `members`, and passes each to
@@ -178,12 +216,39 @@ pub fn is_field_path(steps: &[String]) -> bool {
         .is_some_and(|first| !first.starts_with('[') && (steps.len() == 1 || first.parse::<u32>().is_err()))
 }
 
+/// The pack of which an archived row with the values `decoded_json` is the first reading, whatever the decoders are now.
+pub fn archived_pack(message: &TelemetryMessage, stored_at: Timestamp, decoded_json: &str) -> Option<DecodedPayload> {
+    // A line may also have been decoded as text.
+    let lines = || {
+        let is_line = decoded_json.contains(&format!("\"{}\":", influx::MEASUREMENT));
+        is_line.then(|| influx::decode(message).ok())?
+    };
+    let pack = senml::decode(message, stored_at).ok().or_else(lines);
+    pack.filter(|pack| !pack.readings.is_empty())
+}
+
+pub(crate) fn is_through_profile(message: &TelemetryMessage) -> bool {
+    message.properties.iter().any(|(name, _)| name == TOPIC_PROPERTY)
+}
+
 pub(crate) fn without_bom(bytes: &[u8]) -> &[u8] {
     bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes)
 }
 
 fn parse_json(bytes: &[u8]) -> Result<Json, PayloadError> {
     serde_json::from_slice(without_bom(bytes)).map_err(|error| PayloadError(format!("invalid JSON: {error}")))
+}
+
+fn is_json(bytes: &[u8]) -> bool {
+    serde_json::from_slice::<serde::de::IgnoredAny>(without_bom(bytes)).is_ok()
+}
+
+/// Enforces [`EXPANSION_MAX`].
+fn check_expansion(message: &TelemetryMessage, readings: usize) -> Result<(), String> {
+    if readings * (message.bytes() - message.body.len()) > EXPANSION_MAX * message.bytes() {
+        return Err("the message's properties are too large for this many readings; send smaller packs".to_owned());
+    }
+    Ok(())
 }
 
 /// Enforces [`DEPTH_MAX`] and [`VALUES_MAX`] while a payload is read.

@@ -3,7 +3,7 @@
 use serde_json::{Map, Value as Json};
 
 use super::senml_readings::{group, SenmlMeasurement};
-use super::{cbor, component_of, parse_json, without_bom, DecodedPayload, PayloadError, ValueBudget};
+use super::{cbor, check_expansion, component_of, parse_json, without_bom, DecodedPayload, PayloadError, ValueBudget};
 use crate::device::TelemetryMessage;
 use crate::event_time::from_properties;
 use crate::time::Timestamp;
@@ -20,8 +20,6 @@ const TIME_MS_MAX: f64 = 253_402_300_799_999.0;
 const VERSION_WITH_SECONDARY_UNITS: f64 = 26.0;
 /// Names and units repeat in every reading, so their length is limited.
 const LABEL_BYTES_MAX: usize = 256;
-/// The archive repeats a message's properties for each reading. This limits their total size, relative to the message.
-const EXPANSION_MAX: usize = 64;
 
 /// The base fields, which apply until a later record replaces them.
 #[derive(Default)]
@@ -58,11 +56,7 @@ pub fn decode(message: &TelemetryMessage, stored_at: Timestamp) -> Result<Decode
             .then(a.seconds.total_cmp(&b.seconds))
     });
     let readings = group(measurements, component_of(message));
-    if readings.len() * (message.bytes() - message.body.len()) > EXPANSION_MAX * message.bytes() {
-        return Err(invalid(
-            "the message's properties are too large for this many readings; send smaller packs",
-        ));
-    }
+    check_expansion(message, readings.len()).map_err(|reason| invalid(&reason))?;
     Ok(DecodedPayload { body, readings })
 }
 

@@ -55,6 +55,17 @@ struct NamedValue<'a> {
 }
 
 impl SenmlReading {
+    /// A reading of another format, which has neither units nor aliases. See [`Self::is_continuation`].
+    pub fn new(time: Option<Timestamp>, component: Option<String>, body: Json, is_continuation: bool) -> Self {
+        Self {
+            time,
+            component,
+            body,
+            units: BTreeMap::new(),
+            aliases: (!is_continuation).then(SenmlAliases::default),
+        }
+    }
+
     /// The value and the unit of a field or an alias.
     pub fn get(&self, name: &str) -> Option<(&Json, Option<&String>)> {
         self.get_exact(name).or_else(|| {

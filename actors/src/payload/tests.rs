@@ -221,8 +221,53 @@ fn a_content_type_wins_unless_the_decoder_names_it() {
     }
 }
 
+#[test]
+fn only_the_messages_of_profiles_are_decoded_by_their_bytes() {
+    let line = "cpu idle=1 1800000000000000000\n";
+    for (body, content_type, native, profile) in [
+        ("21.5", None, "json", "text"),
+        ("ON", Some("text/plain"), "json", "text"),
+        ("[I] boot", None, "json", "text"),
+        ("mode a=1", None, "json", "text"),
+        (line, None, "json", "influx"),
+        (" {\"t\":", None, "json", "json"),
+        ("[1]", None, "json", "json"),
+        ("", None, "json", "json"),
+        ("21.5", Some("application/json"), "json", "json"),
+        ("21.5", Some("text/vnd.holdfast.value"), "text", "text"),
+        (
+            "m v=1",
+            Some("application/vnd.influx.line-protocol"),
+            "influx",
+            "influx",
+        ),
+    ] {
+        let mut message = TelemetryMessage {
+            body: body.into(),
+            content_type: content_type.map(Into::into),
+            ..Default::default()
+        };
+        assert_eq!(DecoderSet::NONE.format_of("d", &message).name(), native, "{body}");
+        message.properties.push((TOPIC_PROPERTY.into(), "a/b".into()));
+        assert_eq!(DecoderSet::NONE.format_of("d", &message).name(), profile, "{body}");
+    }
+}
+
+#[test]
+fn a_line_that_was_archived_as_text_is_no_pack() {
+    let message = TelemetryMessage {
+        body: br#"m "measurement":=1"#.to_vec(),
+        ..Default::default()
+    };
+    for (format, is_pack) in [(PayloadFormat::Influx, true), (PayloadFormat::Text, false)] {
+        let payload = format.decode(&message, NOW).unwrap();
+        let json = payload.items().next().unwrap().archive_json(|_| false);
+        assert_eq!(archived_pack(&message, NOW, &json).is_some(), is_pack, "{json}");
+    }
+}
+
 /// Replaces, inserts or removes a few bytes.
-fn mutated(sample: Vec<u8>) -> impl Strategy<Value = Vec<u8>> {
+pub(super) fn mutated(sample: Vec<u8>) -> impl Strategy<Value = Vec<u8>> {
     prop::collection::vec(any::<(prop::sample::Index, Option<u8>, bool)>(), 0..4).prop_map(move |edits| {
         let mut bytes = sample.clone();
         for (index, inserted, removes) in edits {

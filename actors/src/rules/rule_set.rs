@@ -132,7 +132,10 @@ impl RuleSet {
     pub fn count_undecodable(&self, key: &DeviceKey, events: &[Event], at: Timestamp) {
         for event in events {
             match event {
-                Event::TelemetryRecorded(recorded) if recorded.telemetry.content_type.is_some() => {
+                Event::TelemetryRecorded(recorded)
+                    if recorded.telemetry.content_type.is_some()
+                        || crate::payload::is_through_profile(&recorded.telemetry) =>
+                {
                     let origin = InputOrigin {
                         device: &key.device,
                         model: None,

@@ -55,7 +55,7 @@ impl<'a> TelemetryInput<'a> {
 
     /// One input for each time of a SenML pack, with its first component; empty for other messages.
     pub fn readings(&self) -> Vec<TelemetryInput<'_>> {
-        let Some(ParsedBody::Whole(pack)) = matches!(self.format, PayloadFormat::Senml).then(|| self.body()) else {
+        let Some(ParsedBody::Whole(pack)) = self.format.has_readings().then(|| self.body()) else {
             return Vec::new();
         };
         let times = pack.readings.chunk_by(|_, next| next.is_continuation());
@@ -94,7 +94,8 @@ impl<'a> TelemetryInput<'a> {
 
     /// Counts the message if it cannot be decoded or contradicts its device's model.
     pub fn count_problems<'t>(&self, tenant: impl Fn() -> &'t str) {
-        if !self.format.is_json() && matches!(self.body(), ParsedBody::Invalid) {
+        let is_undecodable = self.format.is_undecodable(&self.recorded.telemetry);
+        if is_undecodable.unwrap_or_else(|| matches!(self.body(), ParsedBody::Invalid)) {
             metrics::counter!("holdfast_decode_errors_total", "tenant" => tenant().to_owned(), "format" => self.format.name()).increment(1);
         }
         if let Some(model) = self.model.as_ref().filter(|_| self.conforms() == Some(false)) {

@@ -6,7 +6,7 @@ use actors::device::{Event, TelemetryMessage};
 use actors::event_time::TimeSource;
 use actors::expr::{Expr, ExprDialect, ExprSubject, ExprValue, FieldPath, NotLoaded};
 use actors::feed::DecodedFeedRecord;
-use actors::payload::{DecoderSet, MessageFields, PayloadDecoder, PayloadFormat, PayloadItem};
+use actors::payload::{archived_pack, DecoderSet, MessageFields, PayloadDecoder, PayloadItem};
 use actors::time::Timestamp;
 
 use crate::api::{ErasureSelection, ErasureTargets};
@@ -99,12 +99,13 @@ impl ErasureMatcher {
         self.covers(device, stored_at) && self.matches_fields(stored_at, &fields, Some(time))
     }
 
-    /// Whether the payload is a SenML pack with a selected reading, even if its decoder has been deleted.
-    pub fn matches_pack(&self, device: &str, stored_at: Timestamp, message: &TelemetryMessage) -> bool {
+    /// Whether the payload is a pack with a selected reading, even if its decoder has been deleted. `json` has the
+    /// values of its archived row, if any.
+    pub fn matches_pack(&self, device: &str, stored_at: Timestamp, message: &TelemetryMessage, json: &str) -> bool {
         if !self.covers(device, stored_at) {
             return false;
         }
-        let pack = PayloadFormat::Senml.decode(message, stored_at).unwrap_or_default();
+        let pack = archived_pack(message, stored_at, json).unwrap_or_default();
         let mut readings = pack.items().take(pack.readings.len());
         readings.any(|item| self.matches_fields(stored_at, &MessageFields::new(device, message, Some(item)), None))
     }
@@ -128,7 +129,7 @@ impl ErasureMatcher {
         let format = self.decoders.format_of(device, message);
         let is_undecidable = match format.decode(message, stored_at) {
             // Without its decoder, a SenML pack is read as an array.
-            Ok(_) => format.name() != PayloadFormat::Senml.name() && self.matches_pack(device, stored_at, message),
+            Ok(_) => !format.has_readings() && self.matches_pack(device, stored_at, message, ""),
             Err(_) => self.is_in_range(stored_at, &fields, archived_time),
         };
         if is_undecidable {

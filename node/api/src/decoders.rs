@@ -8,7 +8,7 @@ use crate::telemetry::DecodedView;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct DecoderBody {
-    /// `cbor`, `senml`, `protobuf` or `json`.
+    /// `cbor`, `senml`, `protobuf`, `text`, `influx` or `json`.
     pub format: String,
     /// A condition on `device`, `stream`, `content_type` and `properties`. Default: all messages.
     #[serde(rename = "where")]

@@ -48,11 +48,11 @@ pub struct TelemetryItem {
 /// The result of decoding a payload.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct DecodedView {
-    /// `cbor`, `senml`, `protobuf` or `json`.
+    /// `cbor`, `senml`, `protobuf`, `text`, `influx` or `json`.
     pub format: String,
     /// The payload as JSON.
     pub decoded: Option<serde_json::Value>,
-    /// For SenML: the values of each time and component, oldest first.
+    /// For SenML and line protocol: the values of each time and component, oldest first.
     pub readings: Vec<ReadingView>,
     pub decode_error: Option<String>,
 }

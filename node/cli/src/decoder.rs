@@ -1,4 +1,4 @@
-//! `holdfast decoder …`: manages the decoders of CBOR, SenML and Protobuf payloads.
+//! `holdfast decoder …`: manages the decoders of payloads that are not JSON.
 
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -37,7 +37,7 @@ pub enum DecoderCommand {
     Put {
         #[command(flatten)]
         one: DecoderNameArgs,
-        /// Payload format: cbor, senml, protobuf or json
+        /// Payload format: cbor, senml, protobuf, text, influx or json
         #[arg(long, value_name = "FORMAT")]
         format: String,
         /// Condition on device, stream, content_type and properties [default: all messages]

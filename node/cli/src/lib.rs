@@ -201,7 +201,7 @@ enum CliCommand {
     /// Manage device models (DTDL): units, types, properties and commands
     #[command(subcommand, after_help = "Example:\n  holdfast model put models/")]
     Model(model::ModelCommand),
-    /// Manage decoders for CBOR, SenML and Protobuf payloads
+    /// Manage decoders for CBOR, SenML, Protobuf, text and line protocol
     #[command(
         subcommand,
         after_help = "Example:\n  holdfast decoder put sensors --where \"stream = 'cbor'\" --format cbor"

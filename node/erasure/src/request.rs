@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use actors::audit::AuditOrigin;
 use actors::expr::{Expr, ExprDialect};
 use actors::id::{DeviceId, TenantId};
-use actors::payload::PayloadFormat;
 use actors::time::Timestamp;
 use cluster::api::ErasureSelection;
 use cluster::catalog::DefinitionKind;
@@ -98,7 +97,7 @@ pub(crate) fn needed_decoders(
         .decoders
         .all()
         .iter()
-        .any(|decoder| matches!(decoder.format(), PayloadFormat::Senml));
+        .any(|decoder| decoder.format().has_readings());
     let definitions = cluster.definitions().borrow().clone();
     let decoders = definitions
         .for_tenant(tenant, DefinitionKind::Decoder)

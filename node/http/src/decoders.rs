@@ -11,7 +11,7 @@ use node_base::rfc3339;
 use crate::body::HttpRequestBody;
 use crate::context::HttpRequestContext;
 use crate::definitions::{all, find, not_found, or_skip, remove, tagged, writer, ConditionHeaders};
-use crate::problem::HttpProblem;
+use crate::problem::{HttpProblem, ProblemKind};
 
 const KIND: DefinitionKind = DefinitionKind::Decoder;
 
@@ -53,7 +53,15 @@ pub async fn put(
     KIND.check_name(&name)?;
     let text = crate::rules::rule_json(&body)?;
     let parsed = web::block(move || DefinitionDraft::parse(&name, text)).await;
-    let (draft, _) = parsed.map_err(|_| InvalidDefinition("descriptor: the set is malformed".to_owned()))??;
+    let (draft, decoder) = parsed.map_err(|_| InvalidDefinition("descriptor: the set is malformed".to_owned()))??;
+    let format = decoder.format();
+    if context.app.backend.level() < format.level() {
+        let detail = format!(
+            "not every node supports the format {} yet; complete the upgrade with `holdfast cluster upgrade --finish`",
+            format.name()
+        );
+        return Err(HttpProblem::new(ProblemKind::ClusterConflict, detail));
+    }
     let stored = writer(&context)?.put(draft).await?;
     Ok(tagged(&stored).json(view(&stored)?))
 }

@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use actors::device::TelemetryMessage;
 use actors::expr::Expr;
-use actors::payload::{DecoderSet, MessageFields, PayloadFormat, PayloadItem};
+use actors::payload::{archived_pack, DecoderSet, MessageFields, PayloadItem};
 use actors::time::Timestamp;
 use cluster::ErasureMatcher;
 use serde_json::Value;
@@ -15,8 +15,8 @@ use worker_protocol::row::MessageRow;
 
 /// Whether the message may have other rows.
 pub(super) fn is_pack_row(row: &MessageRow) -> bool {
-    let has_readings = || PayloadFormat::Senml.decode(&message_of(row), time(row.enqueued_at));
-    row.decoded.is_some() && (row.item > 0 || has_readings().is_ok_and(|pack| !pack.readings.is_empty()))
+    let is_reading = |json| row.item > 0 || archived_pack(&message_of(row), time(row.enqueued_at), json).is_some();
+    row.decoded.as_deref().is_some_and(is_reading)
 }
 
 pub(super) fn is_erased(matcher: &ErasureMatcher, decoders: &DecoderSet, range: &Range<i64>, row: &MessageRow) -> bool {
@@ -36,7 +36,7 @@ pub(super) fn is_erased(matcher: &ErasureMatcher, decoders: &DecoderSet, range: 
     }
     // Only a pack's first row has the full names and the records. Its device time is that of its reading.
     message.device_time = None;
-    matcher.matches_pack(device, stored_at, &message)
+    matcher.matches_pack(device, stored_at, &message, json)
 }
 
 pub(super) fn any_reading_satisfies(row: &MessageRow, decoders: &DecoderSet, condition: &Option<Expr>) -> bool {
@@ -48,10 +48,8 @@ pub(super) fn any_reading_satisfies(row: &MessageRow, decoders: &DecoderSet, con
     let Some(json) = &row.decoded else {
         return satisfies(None);
     };
-    match PayloadFormat::Senml.decode(&message, time(row.enqueued_at)) {
-        Ok(pack) if !pack.readings.is_empty() && json.starts_with('{') => {
-            pack.items().any(|item| satisfies(Some(item)))
-        }
+    match archived_pack(&message, time(row.enqueued_at), json) {
+        Some(pack) if json.starts_with('{') => pack.items().any(|item| satisfies(Some(item))),
         _ => satisfies(Some(PayloadItem::Body(&serde_json::from_str(json).unwrap_or_default()))),
     }
 }
@@ -60,7 +58,7 @@ pub(super) fn any_reading_satisfies(row: &MessageRow, decoders: &DecoderSet, con
 fn current_body(decoders: &DecoderSet, row: &MessageRow, message: &TelemetryMessage) -> Option<Value> {
     decoders.decoder_of(&row.device, message).filter(|_| row.item == 0)?;
     match decoders.format_of(&row.device, message) {
-        PayloadFormat::Senml => None,
+        format if format.has_readings() => None,
         format => Some(format.decode(message, time(row.enqueued_at)).ok()?.body),
     }
 }

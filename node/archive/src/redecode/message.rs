@@ -6,7 +6,7 @@ use actors::device::TelemetryMessage;
 use actors::event_time::from_properties;
 use actors::feed::TelemetryRecord;
 use actors::id::DeviceId;
-use actors::payload::{DecodedPayload, PayloadFormat};
+use actors::payload::{archived_pack, DecodedPayload};
 use actors::time::Timestamp;
 use serde::de::IgnoredAny;
 use worker_protocol::file::DataFile;
@@ -59,12 +59,13 @@ impl<'a> MessageDecoder<'a> {
         let decoders = &self.policies.decoders;
         let has_decoder = decoders.decoder_of(&row.device, &record.telemetry).is_some();
         let format = decoders.format_of(&row.device, &record.telemetry);
-        let stays_pack = old_pack.is_some() && matches!(format, PayloadFormat::Senml);
         let is_empty_will = record.will && record.telemetry.body.is_empty();
         let mut rows = Vec::new();
         self.policies
             .expand_archived(&self.file.policy, record, |message| rows.push(message.row));
         let first = rows.first()?;
+        // No payload is valid in two formats with readings.
+        let stays_pack = old_pack.is_some() && format.has_readings() && first.decoded.is_some();
         if self.may_have_orphaned_values && row.decoded.is_some() && !stays_pack && first.decoded != row.decoded {
             let is_decoded = first.decoded.is_some() || format.is_json() && is_json(&row.payload);
             if !(is_empty_will || has_decoder && is_decoded) {
@@ -119,10 +120,10 @@ fn record_of(row: &MessageRow) -> Option<TelemetryRecord> {
 /// restores the device time of the message, from which relative times count.
 fn old_pack(row: &MessageRow, record: &mut TelemetryRecord) -> Option<DecodedPayload> {
     // Another format decodes a pack as an array.
-    row.decoded.as_ref().filter(|json| json.starts_with('{'))?;
+    let json = row.decoded.as_ref().filter(|json| json.starts_with('{'))?;
     let (message, stored_at) = (&mut record.telemetry, record.at);
     let reading_time = message.device_time.take();
-    let pack = PayloadFormat::Senml.decode(message, stored_at).ok();
+    let pack = archived_pack(message, stored_at, json);
     let first_time = pack.as_ref().and_then(|pack| pack.readings.first()?.time);
     message.device_time = match first_time.zip(reading_time) {
         None => reading_time,
@@ -132,11 +133,10 @@ fn old_pack(row: &MessageRow, record: &mut TelemetryRecord) -> Option<DecodedPay
             Some(Timestamp((base.0 + archived.0).saturating_sub(decoded.0)))
         }
     };
-    let pack = match message.device_time {
-        Some(_) => pack.and_then(|_| PayloadFormat::Senml.decode(message, stored_at).ok()),
+    match message.device_time {
+        Some(_) => pack.and_then(|_| archived_pack(message, stored_at, json)),
         None => pack,
-    };
-    pack.filter(|pack| !pack.readings.is_empty())
+    }
 }
 
 fn is_json(payload: &[u8]) -> bool {

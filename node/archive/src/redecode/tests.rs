@@ -24,6 +24,7 @@ const NOW: u64 = 1_800_000_000_000;
 const HOUR_MS: u64 = 3_600_000;
 const CBOR: &[u8] = b"\xa1\x61t\x05";
 const PACK: &[u8] = br#"[{"bn":"a:","n":"t","t":-60,"v":1},{"bn":"b:","n":"t","t":-60,"v":2},{"n":"t","v":3}]"#;
+const LINES: &[u8] = b"m,s=a t=2 1799999999\nm,s=a t=1 1799999990\nm,s=b t=3 1799999999\n";
 
 /// `decoders` maps names to definitions.
 fn policies(decoders: Value) -> PolicySet {
@@ -75,7 +76,12 @@ fn a_message_gets_the_rows_that_it_would_get_on_arrival() {
         json!({ "x": { "format": "senml" } }),
     );
     let narrowed = json!({ "x": { "format": "cbor", "where": "stream = 'other'" } });
+    let [text, influx] = ["text", "influx"].map(|format| json!({ "x": { "format": format } }));
     for (before, after, body, old_continuations, had_values) in [
+        (json!({}), influx.clone(), LINES, 0, false),
+        (text.clone(), influx.clone(), LINES, 0, true),
+        (influx.clone(), text, LINES, 2, true),
+        (influx, senml.clone(), LINES, 2, true),
         (json!({}), cbor.clone(), CBOR, 0, false),
         (json!({}), senml.clone(), PACK, 0, true),
         (senml, json!({ "x": { "format": "json" } }), PACK, 2, true),
@@ -98,6 +104,7 @@ fn unaffected_messages_and_the_values_of_a_deleted_decoder_stay() {
         (json!({}), json!({ "x": cbor }), &br#"{"t":1}"#[..]),
         (json!({ "x": senml }), json!({ "y": senml }), PACK),
         (json!({ "x": cbor }), json!({}), CBOR),
+        (json!({ "x": { "format": "influx" } }), json!({}), LINES),
         (json!({ "x": senml }), json!({}), PACK),
         (json!({ "x": senml, "y": cbor }), json!({ "y": cbor }), PACK),
         (json!({ "x": cbor }), json!({ "y": { "format": "json" } }), CBOR),

@@ -169,7 +169,7 @@ fn row_verdict(matcher: &ErasureMatcher, row: MessageRow) -> ErasureVerdict {
         is_selected = is_in_range && matcher.matches(device, stored_at, &message, Some(time));
         // The row's device time is that of its reading, not of the pack.
         message.device_time = None;
-        is_selected |= matcher.matches_pack(device, stored_at, &message);
+        is_selected |= matcher.matches_pack(device, stored_at, &message, json);
     }
     if is_selected {
         ErasureVerdict::Selected

@@ -363,7 +363,7 @@ metrics_table! {
     LISTENER_UP Gauge "holdfast_listener_up" ["listener"] "0 or 1"
         "Whether the latest probe could connect and publish through the listener. NaN without an `ingest` SLO.";
     DECODE_ERRORS Counter "holdfast_decode_errors_total" ["tenant", "format"] "messages"
-        "CBOR, SenML and Protobuf messages that could not be decoded on arrival. They are stored.";
+        "Messages that could not be decoded on arrival. They are stored. JSON counts only with a profile.";
     MODEL_MISMATCHES Counter "holdfast_model_mismatches_total" ["tenant", "model"] "messages"
         "Messages that contradicted their device's model on arrival. They are stored.";
     MODEL_REPORTED_WRITES Counter "holdfast_model_reported_writes_total" ["tenant", "model"] "requests"
