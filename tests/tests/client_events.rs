@@ -123,7 +123,7 @@ fn invalid_queries_are_rejected() {
     for query in [
         "devices=a/b",
         "kinds=telemetri",
-        "streams=a/b",
+        "streams=a/%23",
         "device=a",
         "after=x",
         "after=1-2-3-4",

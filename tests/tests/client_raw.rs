@@ -214,7 +214,7 @@ fn foreign_topics_are_refused_and_the_connection_stays() {
         (4, "devices/foreign/nothing", 0x90),
         (5, "elsewhere", 0x90),
         (6, "$SYS/x", 0x90),
-        (7, "devices/foreign/telemetry/a/b", 0x90),
+        (7, "devices/foreign/telemetry/a\nb", 0x90),
         (8, "devices/foreign/telemetry", 0),
     ] {
         raw.send(&publish(5, topic, packet_id, false, b"{}"));

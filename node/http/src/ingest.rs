@@ -35,7 +35,7 @@ const BATCH_MAX: usize = 1000;
 #[utoipa::path(post, path = "/api/v1/devices/{id}/telemetry", tag = "telemetry", operation_id = "postTelemetry",
     params(("id" = String, Path, description = "Device id"),
         ("Idempotency-Key" = Option<String>, Header, description = "Message id, at most 128 bytes. A retry with the same id is stored once"),
-        ("X-Holdfast-Stream" = Option<String>, Header, description = "Stream name: at most 64 characters, from those allowed in device ids"),
+        ("X-Holdfast-Stream" = Option<String>, Header, description = "Stream name: at most 256 bytes of UTF-8, without `+`, `#` and control characters"),
         ("X-Holdfast-Device-Time" = Option<String>, Header, description = "The device's own timestamp: RFC 3339, or milliseconds since the Unix epoch"),
         ("X-Holdfast-Property-{name}" = Option<String>, Header, description = "User properties; names in lower case, at most 64")),
     request_body(content(("application/json"), ("application/octet-stream")), description = "The raw payload"),

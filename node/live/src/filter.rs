@@ -85,7 +85,8 @@ impl LiveFilter {
         self.check_name_limit()
     }
 
-    /// Adds the stream names of a comma-separated list.
+    /// Adds the stream names of a comma-separated list. A name may contain commas and spaces, so the entire list is a
+    /// name too.
     pub fn add_streams(&mut self, list: &str) -> Result<(), InvalidLiveFilter> {
         for part in list.split(',').map(str::trim).filter(|part| !part.is_empty()) {
             if !actors::wire::topic::is_stream_name(part) {
@@ -95,6 +96,9 @@ impl LiveFilter {
             if part == DEFAULT_STREAM {
                 self.streams.insert(String::new());
             }
+        }
+        if actors::wire::topic::is_stream_name(list) {
+            self.streams.insert(list.to_owned());
         }
         self.check_name_limit()
     }
@@ -225,7 +229,10 @@ mod tests {
             filter("", "", "telemetri"),
             Err(InvalidLiveFilter::Kind { .. })
         ));
-        assert!(matches!(filter("", "a/b", ""), Err(InvalidLiveFilter::Stream { .. })));
+        for name in ["tele/plug/SENSOR", " Küche, oben/"] {
+            assert!(filter("", name, "").unwrap().streams.contains(name), "{name}");
+        }
+        assert!(matches!(filter("", "a/#", ""), Err(InvalidLiveFilter::Stream { .. })));
     }
 
     #[test]

@@ -27,7 +27,7 @@ pub fn check_telemetry(telemetry: &TelemetryMessage) -> Result<(), Refusal> {
     let reject = |reason: String| Err(Refusal::TelemetryInvalid { reason });
     if !telemetry.stream.is_empty() && !is_stream_name(&telemetry.stream) {
         return reject(format!(
-            "a stream name must have 1 to {STREAM_LEN_MAX} characters, from the set allowed in device IDs"
+            "a stream name must have 1 to {STREAM_LEN_MAX} bytes, without +, # and control characters"
         ));
     }
     match telemetry.message_id.as_deref().map(str::len) {

@@ -7,8 +7,10 @@ use crate::id::{DeviceId, ImageId};
 
 /// Maximum length of a topic or filter, in bytes.
 pub const TOPIC_LEN_MAX: usize = 1024;
-/// Maximum length of a stream name, in characters.
-pub const STREAM_LEN_MAX: usize = 64;
+/// Maximum length of a stream name, in bytes.
+pub const STREAM_LEN_MAX: usize = 256;
+/// The same below [`crate::level::Level::NESTED_STREAMS`].
+const FLAT_STREAM_LEN_MAX: usize = 64;
 /// Maximum length of a method name, in characters.
 pub const METHOD_LEN_MAX: usize = 128;
 /// Maximum length of a request id, in bytes.
@@ -201,10 +203,38 @@ pub fn filter_matches(filter: &str, topic: &str) -> bool {
     }
 }
 
-/// Whether `text` has 1 to 64 of the characters allowed in device ids.
+/// Whether `text` has 1 to 256 bytes and can end the topic that MQTT consumers receive: it has no wildcards, control
+/// characters or Unicode noncharacters. It is never normalized: `/a`, `a` and `a/` are three streams.
 #[inline]
 pub fn is_stream_name(text: &str) -> bool {
-    text.len() <= STREAM_LEN_MAX && DeviceId::parse(text).is_ok()
+    (1..=STREAM_LEN_MAX).contains(&text.len()) && !text.contains(is_forbidden_in_stream)
+}
+
+fn is_forbidden_in_stream(character: char) -> bool {
+    let code = u32::from(character);
+    matches!(character, '+' | '#')
+        || character.is_control()
+        || matches!(code, 0xfdd0..=0xfdef)
+        || code & 0xfffe == 0xfffe
+}
+
+/// The stream for any topic. If the topic is no stream name, forbidden characters become `_`, and the name is
+/// shortened and ends with `~` and a hash of the topic, so that different topics remain different streams.
+pub fn stream_of(topic: &str) -> String {
+    if topic.is_empty() || is_stream_name(topic) {
+        return topic.to_owned();
+    }
+    // FNV-1a. The result is stored, so it must never change.
+    let step = |hash: u32, byte: u8| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193);
+    let hash = topic.bytes().fold(0x811c_9dc5, step);
+    let start = &topic[..topic.floor_char_boundary(STREAM_LEN_MAX - 9)];
+    format!("{}~{hash:08x}", start.replace(is_forbidden_in_stream, "_"))
+}
+
+/// Whether nodes below [`crate::level::Level::NESTED_STREAMS`] accept the stream: it is the default stream, or has up
+/// to 64 of the characters allowed in device ids.
+pub fn is_flat_stream(text: &str) -> bool {
+    text.is_empty() || (text.len() <= FLAT_STREAM_LEN_MAX && DeviceId::parse(text).is_ok())
 }
 
 /// The device whose tree contains a topic or filter, if any.
@@ -454,8 +484,11 @@ mod tests {
         check("devices/lamp/telemetry -> telemetry []");
         check("devices/lamp/telemetry/door -> telemetry [door]");
         check("devices/lamp/telemetry/ -> Invalid");
-        check("devices/lamp/telemetry/a/b -> Invalid");
-        check("devices/lamp/telemetry/ä -> Invalid");
+        check("devices/lamp/telemetry/a/b -> telemetry [a/b]");
+        check("devices/lamp/telemetry//$SYS//Küche 50%/ -> telemetry [/$SYS//Küche 50%/]");
+        for forbidden in ['\n', '\u{7f}', '\u{85}', '\u{fdd0}', '\u{ffff}'] {
+            check(&format!("devices/lamp/telemetry/a{forbidden}b -> Invalid"));
+        }
         check("devices/lamp/twin/get/7 -> get 7");
         check("devices/lamp/twin/get/ -> Invalid");
         check("devices/lamp/twin/get/7/8 -> Invalid");
@@ -490,8 +523,17 @@ mod tests {
         assert_eq!(parse_publish(&own(), &long(0)), Err(TopicError::Unknown));
         assert_eq!(parse_publish(&own(), &long(1)), Err(TopicError::Invalid));
         let stream = |len| parse_publish(&own(), &telemetry(&own(), &"s".repeat(len)));
-        assert!(stream(64).is_ok());
-        assert_eq!(stream(65), Err(TopicError::Invalid));
+        assert!(stream(256).is_ok());
+        assert_eq!(stream(257), Err(TopicError::Invalid));
+    }
+
+    #[test]
+    fn every_topic_has_its_own_stream() {
+        assert_eq!(stream_of("/tele//Küche 1/$x"), "/tele//Küche 1/$x");
+        let long = "ü".repeat(200);
+        let streams = ["a\nb", "a\tb", "a+b", &format!("{long}1"), &format!("{long}2")].map(stream_of);
+        assert!(streams.iter().all(|stream| is_stream_name(stream)), "{streams:?}");
+        assert_eq!(std::collections::BTreeSet::from(streams).len(), 5);
     }
 
     #[test]

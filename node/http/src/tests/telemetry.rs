@@ -172,11 +172,11 @@ async fn telemetry_pages_by_seq_and_by_time() {
 async fn invalid_telemetry_is_rejected_before_storing() {
     let edge = test_server();
     edge.create("lamp").await;
-    let long = "x".repeat(129);
+    let long = "x".repeat(257);
     for (name, value, problem) in [
         ("Idempotency-Key", long.as_str(), "telemetry-invalid"),
         ("Idempotency-Key", "", "telemetry-invalid"),
-        ("X-Holdfast-Stream", "a/b", "telemetry-invalid"),
+        ("X-Holdfast-Stream", "a/#", "telemetry-invalid"),
         ("X-Holdfast-Stream", long.as_str(), "telemetry-invalid"),
         ("X-Holdfast-Device-Time", "yesterday", "bad-header"),
         ("X-Holdfast-Property-", "x", "bad-header"),
@@ -231,7 +231,7 @@ async fn batch_reports_status_per_message() {
     let edge = test_server();
     edge.create("lamp").await;
     let body = r#"[{"body":{"t":1.50},"stream":"climate","properties":{"unit":"c"},"message_id":"m"},
-        {"body":1,"body_base64":"AA=="}, {"body_base64":"/wA="}, 7, {"body":2,"stream":"a/b"}, {"body":3,"colour":"red"},
+        {"body":1,"body_base64":"AA=="}, {"body_base64":"/wA="}, 7, {"body":2,"stream":"a/#"}, {"body":3,"colour":"red"},
         {"body":{"t":1.50},"stream":"climate","message_id":"m"}, {"body":"x","device_time":"yesterday"}]"#;
     let answer = batch(&edge, &[("Content-Type", "application/json")], body)
         .await
