@@ -490,6 +490,8 @@ macro_rules! kinds {
                 Event::Edge(_) | Event::FailedOver(_) | Event::TwinForked(_) => unreachable!("no sequence has a failover"),
                 // Tested in `executions/control.rs`.
                 Event::RolloutsStopped(_) => unreachable!("no sequence rolls out a configuration"),
+                // Tested in `device/exactly_once/tests.rs`.
+                Event::PacketIdChanged(_) => unreachable!("no sequence has QoS 2"),
                 Event::DetectorsUpdated(_) => unreachable!("no sequence has an anomaly rule"),
             }
         }

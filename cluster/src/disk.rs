@@ -319,6 +319,7 @@ impl DiskGuard {
                     | Command::RetireTestDevice(_)
                     | Command::CloseSession { .. }
                     | Command::ExpireSession
+                    | Command::ExactlyOnce(_)
                     | Command::TrimTelemetry { .. }
                     | Command::ReadMessages
                     | Command::TakeMessages { .. }
@@ -362,6 +363,7 @@ impl ReserveState {
 
 /// Whether the command writes telemetry, which is rejected first when resources run low.
 pub fn is_telemetry(command: &Command) -> bool {
+    let command = command.without_audit();
     matches!(command, Command::RecordTelemetry { .. } | Command::RecordBatch { .. })
         || matches!(command, Command::Edge(command) if command.upload().is_some_and(|it| it.queue != EdgeQueue::State))
 }

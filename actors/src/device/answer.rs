@@ -98,6 +98,8 @@ pub enum CommandResponse {
         /// How many of the processed records were invalid.
         invalid: u64,
     },
+    /// The packet ID of a PUBREL must be released by this child. Requires [`crate::level::Level::EXACTLY_ONCE`].
+    Delegated(DeviceId),
 }
 
 /// A device's queued messages and dead letters, without payloads.
@@ -267,6 +269,7 @@ pub fn answer(
             }
         }
         Command::Edge(command) => edge_response(after, command),
+        Command::ExactlyOnce(request) => super::exactly_once::answer(after, request),
         Command::Rejections(RejectionCommand::Record(..)) => CommandResponse::Done,
         Command::Rejections(_) => CommandResponse::Rejections(before.rejections.clone().unwrap_or_default()),
         Command::ReadJobExecutions => CommandResponse::JobExecutions(Box::new(after.executions().clone())),

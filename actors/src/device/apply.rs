@@ -89,6 +89,7 @@ pub fn apply(state: &mut DeviceState, event: &Event, at: Timestamp) -> Result<()
             state.consume_ordinal(*ordinal)?;
             state.windows.renew_packet(*packet_id, at);
         }
+        Event::PacketIdChanged(changed) => require(changed.apply(state), "there is no session")?,
         Event::Audited(_) => return Ok(()),
         Event::JobExecutionChanged(execution) => {
             require(state.registration.is_some(), "the device is not registered")?;
@@ -281,9 +282,9 @@ fn open_session(state: &mut DeviceState, opened: &SessionOpened, at: Timestamp) 
     )?;
     // End the previous connection, in case this is a takeover.
     state.end_connection(at);
-    let (subscriptions, first_generation) = match state.session.take() {
-        Some(previous) if !opened.clean => (previous.subscriptions, previous.first_generation),
-        _ => (Vec::new(), opened.generation),
+    let (subscriptions, first_generation, unreleased) = match state.session.take() {
+        Some(previous) if !opened.clean => (previous.subscriptions, previous.first_generation, previous.unreleased),
+        _ => (Vec::new(), opened.generation, None),
     };
     state.last_generation = opened.generation;
     state.session = Some(Box::new(DeviceSession {
@@ -305,6 +306,7 @@ fn open_session(state: &mut DeviceState, opened: &SessionOpened, at: Timestamp) 
         first_generation,
         proven: opened.proven.clone(),
         connect_id: opened.connect_id,
+        unreleased,
     }));
     Ok(())
 }

@@ -181,6 +181,8 @@ pub enum Command {
     /// Updates the model ID after the standing assignments have changed. Requires
     /// [`crate::level::Level::MODEL_ADOPTION`].
     ApplyStandingModel,
+    /// Requires [`crate::level::Level::EXACTLY_ONCE`].
+    ExactlyOnce(Box<super::ExactlyOnceCommand>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -202,10 +204,14 @@ impl Command {
         }
     }
 
-    /// The command without its audit wrapper.
+    /// The command without its wrapper: that of the audit log, or that of a QoS 2 publish.
     pub fn without_audit(&self) -> &Self {
         match self {
             Self::Audited { command, .. } => command,
+            Self::ExactlyOnce(request) => match &request.step {
+                super::ExactlyOnceStep::Publish { command, .. } => command,
+                _ => self,
+            },
             command => command,
         }
     }
@@ -510,7 +516,7 @@ pub struct OpenSession {
     /// Seconds that the session outlives its connection; with 0 it ends on disconnect. `decide` caps it by policy.
     pub expiry_secs: u32,
     pub keep_alive_secs: u16,
-    /// 4 (3.1.1) or 5.
+    /// 3 (3.1), 4 (3.1.1) or 5.
     pub protocol: u8,
     pub will: Option<Will>,
     /// The gateway device that opens this session over its own connection.

@@ -4,6 +4,7 @@
 //! [`DecisionContext::in_session`], which enforces their order.
 
 mod edge;
+mod exactly_once;
 mod executions;
 mod firmware;
 mod messages;
@@ -111,6 +112,8 @@ impl DecisionContext<'_> {
                 writes,
                 condition,
             } => self.write(origin, |events| self.update_twin(origin, writes, *condition, events)),
+
+            Command::ExactlyOnce(request) => self.decide_exactly_once(request),
 
             Command::ExpireSession => Ok(self.expire_session()),
             Command::PublishWill => Ok(self.publish_will()),

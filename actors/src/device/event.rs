@@ -164,6 +164,8 @@ pub enum Event {
     DetectorsUpdated(Box<crate::rules::DetectorInput>),
     /// Requires [`crate::level::Level::TWIN_FORKS`].
     TwinForked(Box<super::TwinForked>),
+    /// A QoS 2 publish was stored or released. Requires [`crate::level::Level::EXACTLY_ONCE`].
+    PacketIdChanged(Box<super::PacketIdChanged>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

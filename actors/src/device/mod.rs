@@ -13,6 +13,7 @@ mod decide;
 mod dedup;
 mod document;
 mod event;
+mod exactly_once;
 mod extensions;
 mod failover;
 mod fork;
@@ -46,6 +47,9 @@ use decide::check_properties;
 pub use decide::{check_telemetry, decide, test_run_mark, TEST_RUN_MARK_PREFIX};
 pub use dedup::DedupWindows;
 pub use event::{Event, MessageQueued, SessionOpened, TelemetryRecorded, TwinSectionChanged};
+pub use exactly_once::{
+    ExactlyOnceCommand, ExactlyOnceStep, PacketIdChanged, UnreleasedPacket, UnreleasedPackets, UNRELEASED_MAX,
+};
 pub use extensions::{CommandExtension, ResponseExtension};
 pub use failover::{FailoverMark, RecoveredAlarm, RecoveredChanges, RecoveredState, RecoveryCommand};
 pub use fork::{fork_event, unmerged_changes, SectionHistory, SectionStep, TwinFork, TwinForked, UnmergedChanges};

@@ -69,6 +69,10 @@ impl DeviceState {
                 (session.expires_at.map(restarted), session.will_due.map(restarted));
             session.since = now;
         }
+        // The client may have released these packet IDs since, and reused them.
+        if let Some(session) = self.session.as_deref_mut() {
+            session.unreleased = None;
+        }
         self.twin
             .skip_versions(|version| twin_version_after_restore(version, now, restores));
         // Advance the seq even without rows, because the first message may have arrived after the restore point.

@@ -107,6 +107,9 @@ pub struct DeviceSession {
     pub proven: VerifiedCredential,
     /// [`super::OpenSession::connect_id`] of the CONNECT that opened it.
     pub connect_id: u64,
+    /// Set while QoS 2 publishes wait for their PUBREL. Stored at the end of the core row.
+    #[serde(skip)]
+    pub unreleased: Option<Box<super::UnreleasedPackets>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

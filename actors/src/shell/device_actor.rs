@@ -416,7 +416,11 @@ impl DeviceActor {
         }
         // Avoid copying the state for telemetry: it is most of the traffic, its answer follows from its events, and it
         // causes no downlinks.
-        let before = (!matches!(command, Command::RecordTelemetry { .. })).then(|| self.head.clone());
+        let is_telemetry = matches!(
+            command.without_audit(),
+            Command::RecordTelemetry { .. } | Command::ExactlyOnce(_)
+        );
+        let before = (!is_telemetry).then(|| self.head.clone());
         for event in events {
             if let Err(mismatch) = apply(&mut self.head, event, at) {
                 // The state may be partially updated. The panic discards only this actor; the host restarts it from the

@@ -91,6 +91,7 @@ fn session() -> impl Strategy<Value = DeviceSession> {
             first_generation: generation.saturating_sub(last_ordinal),
             proven: VerifiedCredential::Nothing,
             connect_id: last_ordinal,
+            unreleased: None,
         }
     })
 }

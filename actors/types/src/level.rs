@@ -180,6 +180,10 @@ impl Level {
     pub const ROUTINE_DETECTOR: Self = Self(3);
     /// The catalog stores profiles, and devices have a profile and its state.
     pub const PROFILES: Self = Self(3);
+    /// Sessions store the packet IDs of QoS 2 publishes.
+    pub const EXACTLY_ONCE: Self = Self(3);
+    /// Stream names may be any topic of up to 256 bytes.
+    pub const NESTED_STREAMS: Self = Self(3);
     /// The highest level that this binary supports.
     pub const MAX_SUPPORTED: Self = Self(3);
 

@@ -83,6 +83,9 @@ impl CachedDeviceState {
         let core = CORE_BYTES
             + will.map_or(0, |will| will.telemetry.bytes())
             + filters.sum::<usize>()
+            + session
+                .and_then(|it| it.unreleased.as_deref())
+                .map_or(0, |it| it.heap_bytes())
             + session.map_or(0, |session| size_of_val(&*session.refused));
         let separate = self.state.windows.heap_bytes()
             + documents.iter().sum::<usize>()

@@ -3,7 +3,7 @@
 
 use std::io;
 
-use actors::device::{DeviceDeadlines, DeviceState, TelemetryHead, TwinSection};
+use actors::device::{DeviceDeadlines, DeviceState, TelemetryHead, TwinSection, UnreleasedPackets};
 use actors::id::{DeviceKey, GatewayId};
 use actors::time::Timestamp;
 use actors::usage::DeviceUsage;
@@ -18,17 +18,22 @@ use crate::storage::{StateStore, StateView};
 const PLAIN_CORE_BYTES: usize = 192;
 
 /// Encodes the core row: the state without the twin documents and the message queue, which have their own rows. The
-/// usage follows the state, unless it is empty, as it is below [`actors::level::Level::METERING`].
+/// usage follows the state, unless it is empty, as it is below [`actors::level::Level::METERING`]. The unreleased
+/// packet IDs of the session, if any, come last.
 pub fn encode_core(state: &mut DeviceState, usage: &DeviceUsage) -> Vec<u8> {
     let documents = state.twin.take_documents();
     let queue = state.messages.as_deref_mut().map(std::mem::take);
     let mut bytes = Vec::with_capacity(PLAIN_CORE_BYTES + state.windows.heap_bytes());
     codec::encode_into(&mut bytes, state);
-    if *usage != DeviceUsage::default() {
+    let unreleased = state.session.as_deref().and_then(|it| it.unreleased.as_deref());
+    if *usage != DeviceUsage::default() || unreleased.is_some() {
         codec::encode_into(&mut bytes, usage);
     }
-    if usage.active_quarter != 0 {
+    if usage.active_quarter != 0 || unreleased.is_some() {
         codec::encode_into(&mut bytes, &usage.active_quarter);
+    }
+    if let Some(unreleased) = unreleased {
+        codec::encode_into(&mut bytes, unreleased);
     }
     state.twin.put_documents(documents);
     if let (Some(slot), Some(queue)) = (state.messages.as_deref_mut(), queue) {
@@ -38,15 +43,21 @@ pub fn encode_core(state: &mut DeviceState, usage: &DeviceUsage) -> Vec<u8> {
 }
 
 pub fn decode_core(bytes: &[u8]) -> io::Result<(DeviceState, DeviceUsage)> {
-    let (state, length) = codec::decode_prefix(bytes).map_err(invalid)?;
-    match &bytes[length..] {
-        [] => Ok((state, DeviceUsage::default())),
-        rest => {
-            let (mut usage, active_quarter): (DeviceUsage, u32) = codec::decode_extended(rest).map_err(invalid)?;
-            usage.active_quarter = active_quarter;
-            Ok((state, usage))
+    let (mut state, length): (DeviceState, _) = codec::decode_prefix(bytes).map_err(invalid)?;
+    if length == bytes.len() {
+        return Ok((state, DeviceUsage::default()));
+    }
+    let rest = &bytes[length..];
+    let (mut usage, length): (DeviceUsage, _) = codec::decode_prefix(rest).map_err(invalid)?;
+    if length < rest.len() {
+        let (active_quarter, unreleased): (u32, UnreleasedPackets) =
+            codec::decode_extended(&rest[length..]).map_err(invalid)?;
+        usage.active_quarter = active_quarter;
+        if let Some(session) = state.session.as_deref_mut() {
+            session.unreleased = (unreleased != UnreleasedPackets::default()).then(|| Box::new(unreleased));
         }
     }
+    Ok((state, usage))
 }
 
 /// The core row as it is below [`actors::level::Level::DEVICE_COUNTS`]. A corrupt row is returned unchanged.

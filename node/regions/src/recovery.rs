@@ -118,6 +118,7 @@ impl DeviceTail {
             | Event::OrdinalAdvanced { .. }
             | Event::SessionCommandRefused { .. }
             | Event::PacketRepeated { .. }
+            | Event::PacketIdChanged(_)
             | Event::WillDropped { .. } => return false,
             // This stamp delivers, deduplicates and trims on its own.
             Event::MessageSent { .. }

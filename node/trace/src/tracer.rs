@@ -112,12 +112,13 @@ impl DeviceTracer {
 
     /// Call it when the command is submitted.
     pub fn time(self, command: &Command) -> CommandTimer {
-        let operation = match command {
+        let operation = match command.without_audit() {
             Command::OpenSession(_) | Command::AnnounceSession { .. } => "session",
             Command::RecordTelemetry { .. } | Command::RecordBatch { .. } => "telemetry",
             Command::Subscribe { .. } | Command::Unsubscribe { .. } => "subscriptions",
             Command::ReadTwin | Command::UpdateTwin { .. } => "twin",
             Command::SettleMessages { .. } => "message acknowledgement",
+            Command::ExactlyOnce(_) => "QoS 2 packet id",
             Command::Rejections(_) => "record of a rejected message",
             _ => "command",
         };

@@ -161,6 +161,7 @@ fn may_affect_jobs(command: &Command) -> bool {
             | Command::Unsubscribe { .. }
             | Command::DeleteDevice { .. }
             | Command::Rules(_)
+            | Command::ExactlyOnce(_)
             | Command::Audited { .. }
     )
 }

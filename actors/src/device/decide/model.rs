@@ -36,7 +36,8 @@ impl DecisionContext<'_> {
     /// Returns a command's `events` plus the change of model that the standing assignments then require.
     pub(super) fn with_standing_model(&self, command: &Command, events: Vec<Event>) -> Vec<Event> {
         let is_requested = matches!(command, Command::ApplyStandingModel);
-        if !is_requested && (!events.iter().any(may_affect_model) || matches!(command, Command::Audited { .. })) {
+        let is_wrapper = matches!(command, Command::Audited { .. } | Command::ExactlyOnce(_));
+        if !is_requested && (!events.iter().any(may_affect_model) || is_wrapper) {
             return events;
         }
         let rules = &self.policy.rules;

@@ -1,0 +1,40 @@
+//! Decisions for the steps of a QoS 2 exchange.
+
+use super::{decide, DecisionContext};
+use crate::device::{Event, ExactlyOnceCommand, ExactlyOnceStep, PacketIdChanged, Refusal, UnreleasedPacket};
+
+impl DecisionContext<'_> {
+    pub(super) fn decide_exactly_once(&self, request: &ExactlyOnceCommand) -> Result<Vec<Event>, Refusal> {
+        let ExactlyOnceCommand { fence, packet_id, step } = request;
+        let Some(mut events) = self.admit(fence)? else {
+            return Ok(Vec::new());
+        };
+        events.push(Event::OrdinalAdvanced { ordinal: fence.ordinal });
+        let known = self.state.unreleased(*packet_id);
+        let packet = match step {
+            ExactlyOnceStep::Publish {
+                digest,
+                may_be_stored,
+                command,
+            } => {
+                // A client that has lost its state reuses the ID for another message, which must not be dropped.
+                let stored = UnreleasedPacket::Stored { digest: *digest };
+                if *may_be_stored && known == Some(&stored) {
+                    return Ok(events);
+                }
+                events = decide(self.key, self.state, command, self.policy, self.now)?;
+                let is_refusal = |event: &Event| matches!(event, Event::SessionCommandRefused { .. });
+                if events.iter().any(is_refusal) {
+                    return Ok(events);
+                }
+                Some(stored)
+            }
+            ExactlyOnceStep::Delegate(child) => Some(UnreleasedPacket::Delegated(child.clone())),
+            ExactlyOnceStep::Release if matches!(known, Some(UnreleasedPacket::Delegated(_))) => return Ok(events),
+            ExactlyOnceStep::Release | ExactlyOnceStep::EndDelegation => None,
+        };
+        let packet_id = *packet_id;
+        events.push(Event::PacketIdChanged(Box::new(PacketIdChanged { packet_id, packet })));
+        Ok(events)
+    }
+}
