@@ -97,6 +97,9 @@ pub struct CreateTestDevicesBody {
 pub struct TestDeviceSpec {
     pub id: String,
     pub gateway: Option<String>,
+    /// The profile that maps the device's topics.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub profile: Option<String>,
     /// Base64. The secondary key is random.
     pub primary_key: Option<String>,
     pub primary_thumbprint: Option<String>,

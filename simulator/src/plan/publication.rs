@@ -18,6 +18,8 @@ pub struct StreamPublication {
     /// The content type as it is written in a topic for MQTT 3.1.1; `None` if the topic cannot carry it.
     pub topic_content_type: Option<String>,
     pub retain: bool,
+    /// Whether a profile of the cluster interprets the topic.
+    is_mapped: bool,
 }
 
 impl StreamPublication {
@@ -41,6 +43,7 @@ impl StreamPublication {
                 content_type: settings.content_type.map(str::to_owned),
                 topic_content_type: in_topic.map(|name| format!("$.ct={}", crate::drive::ingest::escape(name))),
                 retain: settings.retain,
+                is_mapped: profile.mqtt_profile.is_some(),
             }
         };
         MessageSettings::of_fleet(fleet, profile)
@@ -52,7 +55,7 @@ impl StreamPublication {
     /// Explains why Holdfast would not store these messages. An MQTT 3.1.1 device cannot find out, because it gets a
     /// normal PUBACK.
     pub fn holdfast_rejection(&self, inputs: TopicInputs<'_>) -> Option<String> {
-        let topic = self.topic.as_ref()?.render(inputs);
+        let topic = self.topic.as_ref().filter(|_| !self.is_mapped)?.render(inputs);
         let parsed = parse_publish(&DeviceId::parse(inputs.subject).ok()?, &topic);
         let is_telemetry = matches!(
             parsed,
@@ -61,7 +64,7 @@ impl StreamPublication {
         (!is_telemetry).then(|| {
             format!(
                 "Holdfast rejects telemetry on the topic {topic:?}; use devices/${{device}}/telemetry, optionally \
-                 followed by /STREAM, or remove the key topic"
+                 followed by /STREAM, remove the key topic, or use the profile generic"
             )
         })
     }

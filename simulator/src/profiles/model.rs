@@ -19,6 +19,10 @@ pub struct DeviceProfile {
     /// The DTDL model ID that devices announce in their MQTT user name, such as `dtmi:acme:Pump;1`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub model: Option<String>,
+    /// The cluster's profile with which the devices are registered, such as `tasmota`. It maps the topics of the
+    /// streams. These devices send only telemetry.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mqtt_profile: Option<String>,
     /// MQTT QoS: 0, 1 or 2.
     #[serde(default = "one")]
     pub qos: u8,

@@ -1,5 +1,5 @@
 //! Registers what must exist before the fleet connects: gateways and their children, HTTP-only devices (which no
-//! CONNECT registers), and device credentials if the scenario requests it.
+//! CONNECT registers), devices with a profile, and device credentials if the scenario requests it.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -34,12 +34,20 @@ pub fn is_needed(plan: &LoadPlan) -> bool {
             plan.loaded.profile(at).gateway.is_some()
                 || fleet.protocols.contains_key(&DeviceProtocol::Http)
                 || registers_credentials(fleet)
+                || mqtt_profile(plan, at).is_some()
         })
 }
 
 /// Whether the fleet's credentials must be registered with the cluster.
 pub(crate) fn registers_credentials(fleet: &ScenarioFleet) -> bool {
     fleet.credentials.as_ref().is_some_and(|with| with.register)
+}
+
+/// The profile with which the run registers the connected devices of a fleet. `None` if they are expected to exist.
+pub(crate) fn mqtt_profile(plan: &LoadPlan, at: usize) -> Option<&str> {
+    let fleet = &plan.loaded.scenario.fleet[at];
+    let name = plan.loaded.profile(at).mqtt_profile.as_deref();
+    name.filter(|_| fleet.is_anonymous() || registers_credentials(fleet))
 }
 
 /// Registers the devices, except the run's test devices, and counts progress in `done`. An existing device is replaced
@@ -51,7 +59,8 @@ pub async fn provision(plan: &LoadPlan, api: &SimApiClient, done: &AtomicU64) ->
     let devices = (0..plan.roster.devices()).map(|number| plan.device(number));
     let to_register = devices.filter(|device| !is_created(device.fleet)).flat_map(|device| {
         let has_credentials = registers_credentials(&plan.loaded.scenario.fleet[device.fleet]);
-        let includes_device = device.protocol == DeviceProtocol::Http || device.children > 0 || has_credentials;
+        let has_settings = has_credentials || mqtt_profile(plan, device.fleet).is_some();
+        let includes_device = device.protocol == DeviceProtocol::Http || device.children > 0 || has_settings;
         let subjects = (u32::from(!includes_device)..=device.children).map(move |child| device.subject + child);
         subjects.collect::<Vec<_>>()
     });
@@ -101,11 +110,12 @@ async fn register_subject(
     let (id, gateway) = plan.roster.subject_id(&plan.loaded, subject);
     let path = format!("/api/v1/devices/{}", escape(&id));
     let is_child = gateway.is_some();
-    let body = match gateway {
-        Some(gateway) => json!({ "gateway": gateway }),
-        None => json!({}),
-    };
     let fleet = plan.roster.fleet_of_subject(subject);
+    let body = match (gateway, mqtt_profile(plan, fleet)) {
+        (Some(gateway), _) => json!({ "gateway": gateway }),
+        (None, Some(profile)) => json!({ "profile": profile }),
+        (None, None) => json!({}),
+    };
     let tenant_api = api.for_tenant(plan.tenant(fleet));
     let test_run = plan.loaded.test_run.as_ref();
     if let Some(run) = test_run.filter(|_| registers_credentials(&plan.loaded.scenario.fleet[fleet])) {
@@ -126,7 +136,7 @@ async fn register_subject(
         Err(SimApiError::PreconditionFailed(_)) => true,
         result => result.map(|()| false)?,
     };
-    if existed && is_child && !contains(&read(tenant_api, &path).await?, &body) {
+    if existed && body != json!({}) && !contains(&read(tenant_api, &path).await?, &body) {
         return Err(SimApiError::ForeignDevice(id));
     }
     if registers_credentials(&plan.loaded.scenario.fleet[fleet]) && !is_child {

@@ -41,6 +41,8 @@ pub struct ScenarioOverrides {
     pub closed: bool,
     pub metrics: Option<String>,
     pub no_audit: bool,
+    /// The profile of all fleets.
+    pub profile: Option<String>,
     /// Total number of devices.
     pub devices: Option<u32>,
     /// Total messages per second of real time.
@@ -77,6 +79,17 @@ impl ScenarioOverrides {
         }
         if loaded.path.as_os_str() == super::starter::NO_FILE {
             scenario.phase.insert(0, scenario.connect_phase(SETTLE_SECS));
+        }
+        if let Some(name) = &self.profile {
+            scenario
+                .fleet
+                .iter_mut()
+                .for_each(|fleet| fleet.profile.clone_from(name));
+            if loaded.path.as_os_str() == super::starter::NO_FILE {
+                scenario.profile = super::starter::evenly_spread(name);
+            }
+            // The rate depends on the profiles.
+            loaded = loaded.validated()?;
         }
         if let Some(rate) = self.rate {
             loaded.set_rate(rate).map_err(|problem| loaded.invalid(vec![problem]))?;
@@ -253,6 +266,25 @@ mod tests {
         assert_eq!(scenario.target.mqtt, ["h:1"]);
         assert_eq!(scenario.run.mode, LoopMode::Closed);
         assert!(!scenario.audit.enabled && !scenario.operator.is_active());
+    }
+
+    #[test]
+    fn a_profile_replaces_those_of_the_fleets_and_keeps_the_rate() {
+        let with_profile = |name: &str| ScenarioOverrides {
+            profile: Some(name.into()),
+            rate: Some(50.0),
+            ..with_mqtt("h:1", false)
+        };
+        for name in ["tasmota", "zigbee2mqtt"] {
+            let without_file = with_profile(name).apply(crate::scenario::without_file());
+            for loaded in [without_file.unwrap(), apply(&with_profile(name), "", "")] {
+                assert_eq!(loaded.profile(0).mqtt_profile.as_deref(), Some(name));
+                assert!((loaded.rate(0) - 50.0).abs() < 1e-6);
+                assert!(!loaded.notes().concat().contains("will fail"));
+            }
+        }
+        let error = with_profile("tasmot").apply(crate::scenario::without_file());
+        assert!(error.unwrap_err().to_string().contains("did you mean tasmota"));
     }
 
     #[test]

@@ -29,7 +29,7 @@ use crate::drive::Endpoints;
 use crate::plan::LoadPlan;
 use crate::run::api::{runtime, unless_cancelled, SimApiClient, SimApiError};
 use crate::run::directory::{GeneratorMachine, RunDir, RunFile};
-use crate::run::provision::{check_tenants, registers_credentials};
+use crate::run::provision::{check_tenants, mqtt_profile, registers_credentials};
 use crate::scenario::{LoadedScenario, ScenarioLoadError, TargetKind};
 
 /// How long a run whose audit has failed waits for the cluster. After a longer outage, the cluster keeps the evidence
@@ -518,6 +518,7 @@ fn leased_device(plan: &LoadPlan, subject: u32, is_child: bool) -> Option<TestDe
     Some(TestDeviceSpec {
         id,
         gateway,
+        profile: mqtt_profile(plan, at).filter(|_| !is_child).map(str::to_owned),
         primary_key,
         primary_thumbprint,
     })

@@ -111,6 +111,9 @@ pub struct ScenarioOverrideArgs {
     /// Duration of the load, such as 30s; the phases of a file are scaled to it [default without a file: 1m]
     #[arg(long, value_name = "DURATION", value_parser = plan::run_duration)]
     duration: Option<simulator::scenario::HumanDuration>,
+    /// Profile of all devices, such as tasmota; see `holdfast sim profiles` [default without a file: constant]
+    #[arg(long, value_name = "NAME")]
+    profile: Option<String>,
     /// Directory of a local cluster or of `cluster init --production`; overrides the scenario's target
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
@@ -181,6 +184,7 @@ impl ScenarioOverrideArgs {
             closed: self.closed,
             metrics: self.metrics.clone(),
             no_audit: self.no_audit,
+            profile: self.profile.clone(),
             devices: self.devices,
             rate: self.rate,
             duration: self.duration,

@@ -224,6 +224,10 @@ impl ScenarioValidator {
                     "needs a Holdfast target; a plain broker has no HTTP ingest",
                 );
             }
+            if profile.mqtt_profile.is_some() {
+                let reason = format!("profile {:?} publishes on MQTT topics", fleet.profile);
+                self.reject(format!("{key}.http"), reason);
+            }
             let needs_mqtt = profile.gateway.is_some() || profile.twin.is_some() || profile.methods.is_some();
             if needs_mqtt || profile.firmware.is_some() || profile.misbehave.is_some() {
                 let reason = format!(

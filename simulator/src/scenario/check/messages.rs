@@ -241,7 +241,8 @@ fn fleet_notes(loaded: &LoadedScenario, at: usize) -> Vec<String> {
         let of_filter = |text: &String| {
             let filter = TopicTemplate::new(text, fleet, "").render(inputs);
             // Azure's filters and those of a gateway's children are outside the device's own tree.
-            let may_be_allowed = filter.starts_with("$iothub/") || profile.gateway.is_some();
+            let may_be_allowed =
+                filter.starts_with("$iothub/") || profile.gateway.is_some() || profile.mqtt_profile.is_some();
             let is_rejected = !may_be_allowed && check_filter(&DeviceId::parse(&id).ok()?, &filter).is_err();
             is_rejected.then(|| {
                 format!("Holdfast rejects the subscription to {filter}; use filters under devices/${{device}}/")

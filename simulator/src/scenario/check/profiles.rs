@@ -13,6 +13,12 @@ pub fn profile_problems(profile: &DeviceProfile) -> Vec<KeyedError> {
     if profile.model.as_deref().is_some_and(|id| !dtdl::is_model_id(id)) {
         validator.reject("model", "is not a valid model ID: use the form dtmi:acme:Pump;1");
     }
+    let receives = profile.twin.is_some() || profile.methods.is_some() || profile.firmware.is_some();
+    if profile.mqtt_profile.is_some() && (receives || profile.messages || profile.misbehave.is_some()) {
+        let reason =
+            "cannot be combined with twin, methods, messages, firmware or misbehave, which use Holdfast's topics";
+        validator.reject("mqtt_profile", reason);
+    }
     if profile.qos > 2 {
         validator.reject("qos", "must be 0, 1 or 2");
     }
