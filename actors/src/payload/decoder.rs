@@ -6,7 +6,9 @@ use base64::prelude::{Engine, BASE64_STANDARD};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::{influx, is_json, is_through_profile, without_bom, MessageFields, PayloadFormat, ProtobufSchema};
+use super::{
+    influx, is_json, is_through_profile, sparkplug, without_bom, MessageFields, PayloadFormat, ProtobufSchema,
+};
 use crate::device::TelemetryMessage;
 use crate::expr::{Expr, ExprDialect};
 
@@ -173,6 +175,9 @@ impl DecoderSet {
 
     /// The first decoder that selects the message and does not contradict its content type.
     pub fn decoder_of(&self, device: &str, message: &TelemetryMessage) -> Option<&PayloadDecoder> {
+        if self.0.is_empty() || sparkplug::is_sparkplug(message) {
+            return None;
+        }
         self.0.iter().map(Arc::as_ref).find(|decoder| {
             // SenML is also JSON or CBOR.
             let agrees = |declared: PayloadFormat<'_>| {
@@ -197,6 +202,9 @@ fn detected_format(bytes: &[u8]) -> PayloadFormat<'static> {
 }
 
 fn declared_format(message: &TelemetryMessage) -> Option<PayloadFormat<'static>> {
+    if sparkplug::is_sparkplug(message) {
+        return Some(PayloadFormat::Sparkplug);
+    }
     let essence = message.content_type.as_deref()?.split(';').next()?.trim().as_bytes();
     let ends_with =
         |suffix: &&str| essence[essence.len().saturating_sub(suffix.len())..].eq_ignore_ascii_case(suffix.as_bytes());

@@ -13,6 +13,7 @@ mod protobuf;
 mod senml;
 mod senml_names;
 mod senml_readings;
+pub mod sparkplug;
 #[cfg(test)]
 mod tests;
 mod text;
@@ -52,6 +53,8 @@ pub enum PayloadFormat<'a> {
     Text,
     /// The InfluxDB line protocol.
     Influx,
+    /// Selected only by [`sparkplug::CONTENT_TYPE`].
+    Sparkplug,
 }
 
 /// Why a payload could not be decoded.
@@ -84,6 +87,7 @@ impl PayloadFormat<'_> {
             Self::Protobuf(_) => "protobuf",
             Self::Text => "text",
             Self::Influx => "influx",
+            Self::Sparkplug => "sparkplug",
         }
     }
 
@@ -97,7 +101,7 @@ impl PayloadFormat<'_> {
 
     /// Whether a message is a *pack*: it has readings, each with its own time and component.
     pub fn has_readings(self) -> bool {
-        matches!(self, Self::Senml | Self::Influx)
+        matches!(self, Self::Senml | Self::Influx | Self::Sparkplug)
     }
 
     pub fn is_json(self) -> bool {
@@ -113,6 +117,7 @@ impl PayloadFormat<'_> {
             Self::Protobuf(schema) => schema.decode(&message.body)?,
             Self::Text => text::decode(&message.body)?,
             Self::Influx => return influx::decode(message),
+            Self::Sparkplug => return sparkplug::decode(message),
         };
         Ok(DecodedPayload {
             body,
@@ -126,6 +131,7 @@ impl PayloadFormat<'_> {
             // For a native message, JSON is only a guess.
             Self::Json => Some(is_through_profile(message) && !message.body.is_empty() && !is_json(&message.body)),
             Self::Text => Some(text::read(&message.body).is_err()),
+            Self::Sparkplug => sparkplug::is_undecodable(message),
             _ => None,
         }
     }
@@ -223,7 +229,11 @@ pub fn archived_pack(message: &TelemetryMessage, stored_at: Timestamp, decoded_j
         let is_line = decoded_json.contains(&format!("\"{}\":", influx::MEASUREMENT));
         is_line.then(|| influx::decode(message).ok())?
     };
-    let pack = senml::decode(message, stored_at).ok().or_else(lines);
+    let pack = if sparkplug::is_sparkplug(message) {
+        sparkplug::decode(message).ok()
+    } else {
+        senml::decode(message, stored_at).ok().or_else(lines)
+    };
     pack.filter(|pack| !pack.readings.is_empty())
 }
 
@@ -245,7 +255,8 @@ fn is_json(bytes: &[u8]) -> bool {
 
 /// Enforces [`EXPANSION_MAX`].
 fn check_expansion(message: &TelemetryMessage, readings: usize) -> Result<(), String> {
-    if readings * (message.bytes() - message.body.len()) > EXPANSION_MAX * message.bytes() {
+    let repeated = message.bytes() - message.body.len() - sparkplug::metrics_bytes(message);
+    if readings * repeated > EXPANSION_MAX * message.bytes() {
         return Err("the message's properties are too large for this many readings; send smaller packs".to_owned());
     }
     Ok(())

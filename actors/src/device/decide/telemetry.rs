@@ -7,6 +7,7 @@ use crate::device::dedup::is_derived_id;
 use crate::device::restored::used_count;
 use crate::device::{apply, Event, PublishDelivery, Refusal, TelemetryMessage, TelemetryRecorded, Will, WriteOrigin};
 use crate::edge::{EdgeEvent, EdgeQueue, ReadingPosition};
+use crate::payload::sparkplug;
 use crate::rules::RuleTrigger;
 use crate::time::Timestamp;
 use crate::wire::topic::{is_stream_name, PROPERTY_COUNT_MAX, STREAM_LEN_MAX};
@@ -38,7 +39,9 @@ pub fn check_telemetry(telemetry: &TelemetryMessage) -> Result<(), Refusal> {
         }
         _ => {}
     }
-    if let Err(reason) = check_properties(&telemetry.properties, telemetry.content_type.as_deref()) {
+    let check = |properties: &[(String, String)]| check_properties(properties, telemetry.content_type.as_deref());
+    let without_metrics = |reason| sparkplug::ordinary_properties(telemetry).map_or(Err(reason), |rest| check(&rest));
+    if let Err(reason) = check(&telemetry.properties).or_else(without_metrics) {
         return reject(reason);
     }
     let bytes = telemetry.body.len();

@@ -8,7 +8,7 @@ use actors::device::TelemetryMessage;
 use actors::event_time::TimeSource;
 use actors::feed::TelemetryRecord;
 use actors::id::TenantId;
-use actors::payload::{component_of, DecoderSet, MessageFields, PayloadItem};
+use actors::payload::{component_of, sparkplug, DecoderSet, MessageFields, PayloadItem};
 use actors::time::Timestamp;
 use cluster::catalog::{DefinitionKind, DefinitionSource, DefinitionType, Definitions, InvalidDefinition};
 use worker_protocol::file::FileDecoding;
@@ -272,6 +272,10 @@ impl PolicySet {
             (message.row.item, message.row.decoded) = (number, Some(item.archive_json(has_column)));
             emit(message);
             record.telemetry.body.clear();
+            if sparkplug::is_sparkplug(&record.telemetry) {
+                let properties = &mut record.telemetry.properties;
+                properties.retain(|(name, _)| name != sparkplug::METRICS_PROPERTY);
+            }
         }
     }
 
