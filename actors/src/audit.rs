@@ -115,14 +115,32 @@ pub(crate) fn short_hex(hash: &[u8]) -> String {
 
 /// Deserializes a recursive value with at most one level of nesting, so that untrusted input cannot nest without limit.
 pub fn unnested<'de, D: Deserializer<'de>, T: Deserialize<'de>>(from: D) -> Result<T, D::Error> {
+    deserialize_once((1, "audited commands"), from)
+}
+
+/// Like [`unnested`], and independent of it, as is the next function.
+pub(crate) fn unnested_assignment<'de, D: Deserializer<'de>, T: Deserialize<'de>>(from: D) -> Result<T, D::Error> {
+    deserialize_once((2, "assignments"), from)
+}
+
+pub(crate) fn unnested_proof<'de, D: Deserializer<'de>, T: Deserialize<'de>>(from: D) -> Result<T, D::Error> {
+    deserialize_once((4, "proofs"), from)
+}
+
+fn deserialize_once<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    (bit, name): (u8, &str),
+    from: D,
+) -> Result<T, D::Error> {
     thread_local! {
-        static INSIDE: Cell<bool> = const { Cell::new(false) };
+        static INSIDE: Cell<u8> = const { Cell::new(0) };
     }
-    if INSIDE.with(|inside| inside.replace(true)) {
-        return Err(D::Error::custom("audited commands cannot be nested"));
+    let outer = INSIDE.get();
+    if outer & bit != 0 {
+        return Err(D::Error::custom(format_args!("{name} cannot be nested")));
     }
+    INSIDE.set(outer | bit);
     let value = T::deserialize(from);
-    INSIDE.with(|inside| inside.set(false));
+    INSIDE.set(outer);
     value
 }
 

@@ -492,6 +492,7 @@ macro_rules! kinds {
                 Event::RolloutsStopped(_) => unreachable!("no sequence rolls out a configuration"),
                 // Tested in `device/exactly_once/tests.rs`.
                 Event::PacketIdChanged(_) => unreachable!("no sequence has QoS 2"),
+                Event::AssignmentChanged(_) | Event::Profile(_) => unreachable!("no sequence has a profile"),
                 Event::DetectorsUpdated(_) => unreachable!("no sequence has an anomaly rule"),
             }
         }

@@ -1,6 +1,7 @@
 //! The cluster API used by `node`: a single handle with plain types that hides Raft. Each service adds its own methods
 //! in `services`.
 
+mod children;
 mod edge_capacity;
 mod edge_children;
 mod edge_disk;
@@ -8,6 +9,7 @@ mod elections;
 mod features;
 mod forwarding;
 mod history;
+pub(crate) mod logins;
 pub(crate) mod merged;
 mod methods;
 mod modules;
@@ -124,12 +126,21 @@ impl Cluster {
         if matches!(
             command.without_audit(),
             Command::PutDevice { .. } | Command::CreateDevice(_) | Command::CreateTestDevice(..)
-        ) {
+        ) || command.registering_gateway().is_some()
+        {
             match device.parent() {
                 Some(parent) => futures::FutureExt::boxed(self.check_new_module(device, parent, end)).await?,
                 None => self.check_device_quota(device, deadline).await?,
             }
         }
+        if self.may_change_login(device, &command) {
+            return futures::FutureExt::boxed(self.execute_with_login(device, command, end)).await;
+        }
+        self.execute_change(device, command, end).await
+    }
+
+    /// Like [`Self::execute_registration`], but the device's descendants follow it to another edge.
+    async fn execute_change(&self, device: &DeviceKey, command: Command, end: Instant) -> CallResult {
         if self.may_change_edge(device, &command) {
             return futures::FutureExt::boxed(self.execute_assignment(device, command, end)).await;
         }

@@ -62,7 +62,7 @@ CLAIMS = {
 NO_PUBLIC_VIEW = {
     "indexes and counters": ["DueIndex", "VersionFloors", "ManifestChange", "DefinitionsHead", "JobsHead"],
     "an earlier day, or an id that is registered again": ["UsageMidnight", "DeletedActivity"],
-    "open connections": ["GatewayIndex", "GroupSession"],
+    "open connections": ["GatewayIndex", "GroupSession", "ProfileState"],
     "work in progress": [
         *("JobDeviceList", "GroupWindows", "UnfinishedErasure", "Renumbering"),
         *("FailoverBaseline", "DivergenceBaseline"),

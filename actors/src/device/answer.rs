@@ -136,7 +136,8 @@ impl From<&QueuedMessage> for TakenMessage {
     }
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// Its encoding is in `assignment.rs`.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeviceView {
     pub id: DeviceId,
     pub status: RegistrationStatus,
@@ -156,8 +157,8 @@ pub struct DeviceView {
     pub credentials: CredentialsKind,
     /// Set if the device registered itself through an enrollment group.
     pub enrolled: Option<EnrollmentRecord>,
+    pub assignment: Option<Box<super::ProfileAssignment>>,
     /// Number of queued messages. Serialized in [`super::ResponseExtension`].
-    #[serde(skip)]
     pub messages: u32,
 }
 
@@ -285,6 +286,8 @@ pub fn answer(
         | Command::Rules(_)
         | Command::PurgeTombstone
         | Command::Recover(_)
+        | Command::Profile(_)
+        | Command::WithAssignment { .. }
         | Command::Audited { .. } => CommandResponse::Done,
     }
 }
@@ -318,6 +321,7 @@ pub fn device_view(id: &DeviceId, state: &DeviceState) -> Option<DeviceView> {
         gateway: registration.gateway.clone(),
         credentials: CredentialsKind::of(registration.credentials.as_deref()),
         enrolled: registration.enrolled.as_deref().cloned(),
+        assignment: registration.assignment.clone(),
         messages: queue_len(state),
     })
 }

@@ -120,6 +120,16 @@ pub fn apply(state: &mut DeviceState, event: &Event, at: Timestamp) -> Result<()
             require(state.registration.is_some(), "the device is not registered")?;
             state.fork = Some(Box::new(forked.fork.clone()));
         }
+        Event::AssignmentChanged(assignment) => {
+            let registration = state.registration.as_mut();
+            let registration = registration.ok_or(InvalidEvent("the device is not registered"))?;
+            registration.assignment.clone_from(assignment);
+            (registration.etag, registration.updated_at) = (version, at);
+        }
+        Event::Profile(event) => {
+            require(state.registration.is_some(), "the device is not registered")?;
+            event.apply(state);
+        }
         Event::DetectorsUpdated(input) => change_rules(state, |tracks| tracks.update_detectors(input, at)),
         Event::RuleStateChanged(moved) => change_rules(state, |tracks| tracks.apply(moved)),
         Event::AlarmChanged(changed) => change_rules(state, |tracks| tracks.apply_alarm(changed)),
@@ -178,6 +188,7 @@ fn register(
         gateway: None,
         credentials: None,
         enrolled: None,
+        assignment: None,
     });
     clear_device_data(state);
     Ok(())
@@ -268,6 +279,7 @@ fn clear_device_data(state: &mut DeviceState) {
     state.rejections = None;
     state.edge = None;
     state.fork = None;
+    state.profile = None;
     if let Some(executions) = &mut state.jobs {
         executions.held.clear();
         executions.stopped_rollouts.clear();

@@ -3,7 +3,7 @@
 use serde_json::{json, Map, Value};
 
 use super::credentials::{DeviceCredentials, Thumbprint};
-use super::{DeviceState, Event, TwinSection, TwinSectionChanged};
+use super::{DeviceState, Event, Login, TwinSection, TwinSectionChanged};
 use crate::audit::{bounded_text, digest, AuditOrigin, AuditRetention, AuditedChange};
 use crate::edge::{EdgeEvent, EdgeIdentity};
 
@@ -69,6 +69,18 @@ fn summarize_event(
             before.insert("credentials".into(), credentials_summary(current));
             after.insert("credentials".into(), credentials_summary(credentials.as_deref()));
         }
+        Event::AssignmentChanged(new) => {
+            let old = state.assignment().cloned().unwrap_or_default();
+            let new = new.as_deref().cloned().unwrap_or_default();
+            if old.profile != new.profile {
+                before.insert("profile".into(), json!(old.profile));
+                after.insert("profile".into(), json!(new.profile));
+            }
+            if old.login != new.login {
+                before.insert("login".into(), login_summary(old.login.as_ref()));
+                after.insert("login".into(), login_summary(new.login.as_ref()));
+            }
+        }
         Event::Enrolled { group } => {
             after.insert("enrollment".into(), json!(group));
         }
@@ -116,6 +128,15 @@ fn push(summary: &mut Map<String, Value>, name: &str, value: Value) {
     let list = summary.entry(name).or_insert_with(|| Value::Array(Vec::new()));
     if let Value::Array(list) = list {
         list.push(value);
+    }
+}
+
+/// Even the hash of a token would allow guessing it offline.
+fn login_summary(login: Option<&Login>) -> Value {
+    match login {
+        None => Value::Null,
+        Some(Login::Name(name)) => json!({ "name": name }),
+        Some(Login::Token(_)) => json!({ "type": "token" }),
     }
 }
 

@@ -10,7 +10,7 @@ use super::messages::{CloudToDeviceMessage, Settlement};
 use super::rejections::RejectionCommand;
 use super::wrapped::KeyProtection;
 use super::RegistrationStatus;
-use crate::audit::{unnested, AuditOrigin, AuditRetention};
+use crate::audit::{unnested, unnested_assignment, AuditOrigin, AuditRetention};
 use crate::edge::{EdgeCommand, EdgeDirectory, LocalEdge};
 use crate::id::{DeviceId, GatewayId, TenantId};
 use crate::retention::RetentionState;
@@ -169,7 +169,8 @@ pub enum Command {
     Recover(Box<super::RecoveryCommand>),
     /// Requires [`crate::level::Level::EDGES`].
     Edge(Box<EdgeCommand>),
-    /// Creates or replaces an individual enrollment in one commit. Requires [`crate::level::Level::SECURITY`].
+    /// Creates or replaces an individual enrollment or an alias in one commit, and always changes its etag. Requires
+    /// [`crate::level::Level::SECURITY`].
     PutEnrollment(Box<NewDevice>, Precondition),
     /// Sets or removes the model ID, unless the device has announced one. Requires [`crate::level::Level::INSIGHT`].
     AssignModel(Option<String>),
@@ -183,6 +184,14 @@ pub enum Command {
     ApplyStandingModel,
     /// Requires [`crate::level::Level::EXACTLY_ONCE`].
     ExactlyOnce(Box<super::ExactlyOnceCommand>),
+    /// Changes the profile or the login in the same commit as `command`, which creates or updates the registration.
+    /// Requires [`crate::level::Level::PROFILES`], as does the next command.
+    WithAssignment {
+        change: Box<super::AssignmentChange>,
+        #[serde(deserialize_with = "unnested_assignment")]
+        command: Box<Command>,
+    },
+    Profile(Box<super::ProfileCommand>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -204,10 +213,10 @@ impl Command {
         }
     }
 
-    /// The command without its wrapper: that of the audit log, or that of a QoS 2 publish.
+    /// The command without its wrappers: those of the audit log, an assignment and a QoS 2 publish.
     pub fn without_audit(&self) -> &Self {
         match self {
-            Self::Audited { command, .. } => command,
+            Self::Audited { command, .. } | Self::WithAssignment { command, .. } => command.without_audit(),
             Self::ExactlyOnce(request) => match &request.step {
                 super::ExactlyOnceStep::Publish { command, .. } => command,
                 _ => self,

@@ -75,6 +75,8 @@ pub enum AuthProof {
     },
     /// The SHA-256 of a shared access policy key. The caller has already verified the token signed with it.
     Policy([u8; 32]),
+    /// The client came through the alias of a login. Requires [`crate::level::Level::PROFILES`].
+    Login(Box<super::LoginProof>),
 }
 
 /// The credential that a session was opened with. The session ends when that credential is revoked.
@@ -91,6 +93,8 @@ pub enum VerifiedCredential {
     Gateway,
     /// SHA-256 of the shared access policy key. The node that holds the connection closes it when the key is revoked.
     Policy([u8; 32]),
+    /// The device's [`super::Login::Token`]. Requires [`crate::level::Level::PROFILES`].
+    LoginToken,
 }
 
 /// The kind of a device's credentials, without the secrets.
@@ -245,6 +249,7 @@ impl DeviceCredentials {
     pub fn covers(&self, proven: &VerifiedCredential) -> bool {
         match (self, proven) {
             (_, VerifiedCredential::Gateway) => true,
+            (_, VerifiedCredential::LoginToken) => !self.is_revoked(),
             (DeviceCredentials::Issued(issued), _) => {
                 issued.position(proven).is_some() || issued.bootstrap().is_some_and(|it| it.covers(proven))
             }

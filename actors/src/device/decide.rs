@@ -3,12 +3,14 @@
 //! Depends only on the state, the policy and the time passed in. Writes from a session go through
 //! [`DecisionContext::in_session`], which enforces their order.
 
+mod assignment;
 mod edge;
 mod exactly_once;
 mod executions;
 mod firmware;
 mod messages;
 mod model;
+mod profile;
 mod recovery;
 mod registry;
 mod sections;
@@ -81,6 +83,8 @@ impl DecisionContext<'_> {
             Command::AssignModel(model) => self.assign_model(model.as_deref()),
             Command::Recover(command) => self.recover(command),
             Command::Edge(command) => self.decide_edge(command),
+            Command::WithAssignment { change, command } => self.decide_with_assignment(change, command),
+            Command::Profile(command) => self.decide_profile(command),
             Command::DeleteDevice { condition } => self.delete_device(*condition),
             Command::ReadDevice
             | Command::ReadTwin

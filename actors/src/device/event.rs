@@ -166,6 +166,9 @@ pub enum Event {
     TwinForked(Box<super::TwinForked>),
     /// A QoS 2 publish was stored or released. Requires [`crate::level::Level::EXACTLY_ONCE`].
     PacketIdChanged(Box<super::PacketIdChanged>),
+    /// The new profile and login. Requires [`crate::level::Level::PROFILES`], as does the next variant.
+    AssignmentChanged(Option<Box<super::ProfileAssignment>>),
+    Profile(Box<super::ProfileEvent>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

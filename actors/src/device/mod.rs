@@ -5,6 +5,7 @@
 
 mod answer;
 mod apply;
+mod assignment;
 mod audit;
 mod command;
 mod component_marker;
@@ -19,7 +20,9 @@ mod failover;
 mod fork;
 mod issued;
 pub mod jobs;
+mod login;
 mod messages;
+mod profile;
 mod refusal;
 mod rejections;
 mod restored;
@@ -33,6 +36,7 @@ pub use answer::{
     answer, device_view, CommandResponse, ConnectionView, DeviceView, MessagesView, SectionView, TakenMessage, TwinView,
 };
 pub use apply::{apply, InvalidEvent};
+pub use assignment::{AssignmentChange, ProfileAssignment};
 pub use command::{
     CloseCause, Command, Fence, NewDevice, OpenSession, Policy, Precondition, PublishDelivery, Qos, SectionWrite,
     SessionSubscription, TelemetryMessage, TwinMatch, TwinSection, Will, WriteMode, WriteOrigin, EXPIRY_NEVER_SECS,
@@ -58,10 +62,12 @@ pub(crate) use jobs::ConfigurationSettings;
 pub use jobs::{
     rollout_position, ActiveJobSet, DeviceJobs, ExecutionReason, ExecutionRequest, ExecutionState, JobExecution, JobId,
 };
+pub use login::{InvalidLogin, Login, LoginDigest, LoginProof, LOGIN_BYTES_MAX, LOGIN_TOKEN_BYTES_MIN};
 pub use messages::{
     check_message, CloudToDeviceMessage, DeadLetterEntry, DeliveryOutcome, MessageQueueState, QueuedMessage,
     Settlement, PACKET_IDS, PUSHED_MAX,
 };
+pub use profile::{DeviceProfileState, ProfileCommand, ProfileEvent};
 pub use refusal::Refusal;
 pub use rejections::{
     PublishPosition, RejectedMessage, RejectionCommand, RejectionEvent, RejectionLog, REJECTED_BYTES_MAX,

@@ -89,6 +89,12 @@ pub enum Refusal {
     /// Decided outside the device actor. Requires [`crate::level::Level::SECURITY`].
     #[error("the device already has {} modules", crate::id::MODULES_PER_DEVICE_MAX)]
     TooManyModules,
+    /// Requires [`crate::level::Level::PROFILES`], as does the next variant.
+    #[error("{reason}")]
+    ProfileInvalid { reason: String },
+    /// Decided outside the device actor.
+    #[error("the device {device} already has this login")]
+    LoginTaken { device: DeviceId },
 }
 
 impl Refusal {

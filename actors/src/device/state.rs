@@ -44,9 +44,13 @@ pub struct DeviceState {
     /// Set if the twin was written between a failover and the failback. Stored in a separate row.
     #[serde(skip)]
     pub fork: Option<Box<super::TwinFork>>,
+    /// Set once a profile has learned something about the device. Stored in a separate row.
+    #[serde(skip)]
+    pub profile: Option<Box<super::DeviceProfileState>>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// Its encoding is in `assignment.rs`.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeviceRegistration {
     pub status: RegistrationStatus,
     /// The device version that last changed the registration.
@@ -60,6 +64,7 @@ pub struct DeviceRegistration {
     pub credentials: Option<Box<DeviceCredentials>>,
     /// Set if it registered itself through an enrollment group.
     pub enrolled: Option<Box<EnrollmentRecord>>,
+    pub assignment: Option<Box<super::ProfileAssignment>>,
 }
 
 /// The record of a device's self-registration.

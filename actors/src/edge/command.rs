@@ -172,6 +172,7 @@ pub struct DeviceExtras {
     pub reported_revision: u64,
     /// Set if an operator has assigned the model. It applies at once, whatever reports are in the buffer.
     pub assigned_model: Option<String>,
+    pub assignment: Option<Box<crate::device::ProfileAssignment>>,
 }
 
 impl DeviceExtras {
@@ -181,6 +182,7 @@ impl DeviceExtras {
         Self {
             gateway: state.inherited_edge().and(gateway).cloned(),
             reported_revision: state.reported_revision(),
+            assignment: state.assignment().cloned().map(Box::new),
             assigned_model: reported.and_then(|json| split_model(json).1.filter(|_| announced_model(json).is_none())),
         }
     }

@@ -201,6 +201,7 @@ pub(crate) fn affects_mirror(event: &Event) -> bool {
         | Event::DeviceDeleted
         | Event::GatewayAssigned { .. }
         | Event::CredentialsChanged { .. }
+        | Event::AssignmentChanged(_)
         | Event::MessageQueued(_)
         | Event::MessageEnded { .. }
         | Event::DeadLetterReplayed { .. }

@@ -95,6 +95,10 @@ pub enum StateRecord {
     CertificateUsed([u8; 32]),
     /// The edge has removed the device, and with it the alarms that were open.
     AlarmsRemoved,
+    /// The edge has registered the device as a child. Requires [`crate::level::Level::PROFILES`].
+    ChildRegistered {
+        gateway: DeviceId,
+    },
 }
 
 /// A device's connection to the edge.

@@ -195,7 +195,7 @@ pub struct DeviceMirror {
     /// The local version of `desired` whose delivery is still to be reported.
     pub undelivered: Option<u64>,
     /// The device's version at the last [`super::TwinProposal`] that the twin from upstream does not reflect, or at the
-    /// start of an era in which the proposals are resent; else 0.
+    /// start of an era in which the proposals are resent, or at its registration on the edge; else 0.
     pub last_proposal: u64,
     /// The highest upstream message number that was queued here.
     pub last_message: u64,
@@ -394,7 +394,7 @@ impl EdgeEvent {
                 let mirror = edge.mirror.get_or_insert_default();
                 for record in records {
                     match record {
-                        OutboundRecord::State(StateRecord::TwinProposal(_)) => {
+                        OutboundRecord::State(StateRecord::TwinProposal(_) | StateRecord::ChildRegistered { .. }) => {
                             (mirror.last_proposal, mirror.digest) = (version, 0)
                         }
                         OutboundRecord::State(StateRecord::DesiredDelivered(_)) => mirror.undelivered = None,
@@ -425,6 +425,12 @@ impl DeviceState {
 
     pub fn mirror(&self) -> Option<&DeviceMirror> {
         self.edge.as_ref()?.mirror.as_ref()
+    }
+
+    /// On the edge: whether it is a child that was registered here, and of which upstream has sent no snapshot yet.
+    pub fn is_local_child(&self) -> bool {
+        self.registration.as_ref().is_some_and(|it| it.automatic)
+            && self.mirror().is_some_and(|it| it.created_at == Timestamp::default())
     }
 
     pub fn mirror_extension(&self) -> Option<&MirrorExtension> {

@@ -39,6 +39,7 @@ impl NameRoot {
             | Self::IdentityKind
             | Self::Module
             | Self::Credentials
+            | Self::Profile
             | Self::Let => None,
         }
     }
@@ -95,6 +96,7 @@ pub fn value_of<'a>(
         NameRoot::Id => ExprValue::of_text(Some(view.id.as_str())),
         NameRoot::IdentityKind => ExprValue::of_text(Some(view.id.kind().name())),
         NameRoot::Credentials => ExprValue::of_text(Some(view.credentials.name())),
+        NameRoot::Profile => ExprValue::of_text(view.profile_name()),
         NameRoot::Module => ExprValue::of_text(view.id.module()),
         NameRoot::Status => ExprValue::of_text(Some(match view.status {
             RegistrationStatus::Enabled => "enabled",

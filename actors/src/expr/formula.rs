@@ -110,6 +110,10 @@ impl Expr {
             match steps.first().and_then(|name| definitions.get(name)) {
                 Some(Self(known)) if steps.len() == 1 => *node = known.clone(),
                 None if *steps == [super::COMPONENT] => *node = Self::member(super::COMPONENT).0,
+                None if *steps == [NameRoot::Profile.text()] => {
+                    let (root, steps) = (NameRoot::Profile, Vec::new());
+                    *node = ExprNode::Name(FieldPath { root, steps });
+                }
                 _ => unknown = unknown.take().or_else(|| Some(steps.join("."))),
             }
         });

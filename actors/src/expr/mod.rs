@@ -220,6 +220,9 @@ impl Expr {
             if matches!(node, ExprNode::Name(name) if name.is_component()) {
                 level = level.max(Level::STABLE_FIELDS);
             }
+            if matches!(node, ExprNode::Name(name) if name.root == NameRoot::Profile) {
+                level = level.max(Level::PROFILES);
+            }
             if matches!(node, ExprNode::Name(name) if name.is_assignment_kind()) {
                 level = level.max(Level::MODEL_ADOPTION);
             }

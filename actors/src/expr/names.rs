@@ -36,6 +36,8 @@ pub enum NameRoot {
     UsageConnects,
     /// Seconds since the last message, or since the registration if there was none.
     SilentSeconds,
+    /// The name of the device's profile. In a rule, a named subexpression takes precedence.
+    Profile,
 }
 
 /// A reference to a value of the subject. `steps` is the path within a document.
@@ -92,8 +94,9 @@ impl NameRoot {
         Self::Desired,
         Self::Reported,
     ];
-    /// Not available in rules, where these names may be variables.
-    pub(super) const SEARCH_ONLY: [Self; 8] = [
+    /// In rules, these names may be variables, and only `profile` is available.
+    pub(super) const SEARCH_ONLY: [Self; 9] = [
+        Self::Profile,
         Self::UsageMessages,
         Self::UsageBytes,
         Self::UsageConnects,
@@ -126,6 +129,7 @@ impl NameRoot {
             Self::UsageConnects => "usage.connects",
             Self::SilentSeconds => "usage.silent_seconds",
             Self::Credentials => "credentials",
+            Self::Profile => "profile",
         }
     }
 
@@ -133,7 +137,7 @@ impl NameRoot {
         match self {
             Self::Id | Self::Status | Self::Enrolled | Self::Gateway | Self::Model => StaticType::Text,
             Self::Connected => StaticType::Bool,
-            Self::IdentityKind | Self::Credentials | Self::Module => StaticType::Text,
+            Self::IdentityKind | Self::Credentials | Self::Module | Self::Profile => StaticType::Text,
             Self::UsageMessages
             | Self::UsageBytes
             | Self::UsageConnects

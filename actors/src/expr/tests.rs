@@ -40,6 +40,7 @@ fn pump() -> DeviceView {
             last_at: Timestamp(0),
             times: 1,
         }),
+        assignment: None,
         messages: 0,
     }
 }

@@ -98,6 +98,7 @@ fn may_change_applicable_rules(event: &Event) -> bool {
             | Event::SessionClosed { .. }
             | Event::Enrolled { .. }
             | Event::GatewayAssigned { .. }
+            | Event::AssignmentChanged(_)
     ) || matches!(event, Event::Edge(event) if matches!(**event, EdgeEvent::Unassigned(_)))
 }
 

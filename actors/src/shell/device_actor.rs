@@ -171,7 +171,7 @@ impl DeviceActor {
         let mut policy = rules.policy.get();
         policy.clock_steps = rules.clock.steps();
         let mut decided = (rules.decide)(&self.slot.key, &self.head, &queued.command, &policy, at);
-        if policy.local_edge.is_some() {
+        if policy.local_edge.is_some() && !self.slot.key.device.is_login() {
             decided = decided
                 .and_then(|events| edge::check_local_change(&self.head, &queued.command, &events).map(|()| events));
         }
@@ -333,7 +333,7 @@ impl DeviceActor {
             command,
             Command::Rules(RuleRequest::Reevaluate | RuleRequest::ApplyEdits)
         );
-        if (tenant_rules.is_none() && self.head.rules.is_none()) || self.slot.key.device.is_enrollment() {
+        if (tenant_rules.is_none() && self.head.rules.is_none()) || self.slot.key.device.is_internal() {
             return;
         }
         let inputs = policy.local_edge.as_ref().and_then(|edge| {

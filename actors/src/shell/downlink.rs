@@ -57,7 +57,9 @@ pub(super) fn downlinks<'e>(
             | Event::StatusChanged {
                 status: RegistrationStatus::Disabled,
             } => (LiveConnection::of(before)?, DownlinkBody::NotAuthorised),
-            Event::GatewayAssigned { .. } | Event::CredentialsChanged { .. } if LiveConnection::of(after).is_none() => {
+            Event::GatewayAssigned { .. } | Event::CredentialsChanged { .. } | Event::AssignmentChanged(_)
+                if LiveConnection::of(after).is_none() =>
+            {
                 (LiveConnection::of(before)?, DownlinkBody::NotAuthorised)
             }
             Event::Edge(event)

@@ -15,6 +15,7 @@ pub fn arbitrary_state() -> impl Strategy<Value = DeviceState> {
                 gateway,
                 credentials,
                 enrolled: None,
+                assignment: None,
             }
         });
     let head =

@@ -11,7 +11,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use smol_str::SmolStr;
 
 pub use host::{host_of, is_or_replaces, is_same_host, REJOIN_ID_STEP};
-pub use identity::{IdentityKind, MODULES_PER_DEVICE_MAX, MODULE_IDS_LEN_MAX};
+pub use identity::{IdentityKind, LOGIN_PREFIX, MODULES_PER_DEVICE_MAX, MODULE_IDS_LEN_MAX};
 pub use shard_map::ShardMap;
 
 /// Identifies a tenant; the first component of every key. The catalog maps tenant names to these numbers.

@@ -207,7 +207,7 @@ impl FeedWriter {
         if !self.is_enabled {
             return;
         }
-        if key.device.is_enrollment() {
+        if key.device.is_internal() {
             return self.append_placeholder(key.tenant, at, event);
         }
         if let Some(event) = feed::to_published_event(event) {

@@ -30,7 +30,7 @@ fn new_gateway(command: &Command) -> Option<Option<&DeviceId>> {
         } => Some(gateway.as_ref()),
         Command::CreateDevice(new) | Command::CreateTestDevice(new, _) => Some(new.gateway.as_ref()),
         Command::DeleteDevice { .. } => Some(None),
-        _ => None,
+        command => command.registering_gateway().map(Some),
     }
 }
 
@@ -43,7 +43,7 @@ fn only_creates(command: &Command) -> bool {
                 condition: Precondition::Absent,
                 ..
             }
-    )
+    ) || command.registering_gateway().is_some()
 }
 
 impl Cluster {

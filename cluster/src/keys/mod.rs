@@ -159,6 +159,10 @@ impl KeySpace {
         self.of_device(RowKind::EdgeState, device)
     }
 
+    pub fn profile_state(self, device: &DeviceKey) -> Vec<u8> {
+        self.of_device(RowKind::ProfileState, device)
+    }
+
     pub fn twin_fork(self, device: &DeviceKey) -> Vec<u8> {
         self.of_device(RowKind::TwinFork, device)
     }

@@ -24,6 +24,7 @@ pub mod feed;
 pub mod groups;
 pub mod images;
 pub mod jobs;
+pub mod logins;
 pub mod node;
 pub mod protocol;
 pub mod rebuilds;

@@ -45,6 +45,7 @@ use super::images::{ImageChunk, ListStoredImages, ReadImage};
 use super::jobs::{
     DriverReport, ListJobExecutions, LowestRolloutPositions, RolloutPositions, TallyForDriver, TallyJobs,
 };
+use super::logins::ScanAliases;
 use super::node::{
     AdvanceSizeCutoff, GetListenerAddresses, GetMetricsHistory, GetNodeReport, GetProgressReport, GetResourceSamples,
     GetTenantUsage, NodeProgressReport, NodeReport, ReachableLeaders, StartFlush, StartScrub,
@@ -209,6 +210,7 @@ requests! {
     ReadSloTotals,
     SampleProbes,
     CountOverdue,
+    ScanAliases,
 }
 
 one_of! {

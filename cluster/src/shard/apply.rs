@@ -424,6 +424,10 @@ fn change(
             Event::DeviceDeleted | Event::FailedOver(_) => cached.state.edge.is_some(),
             event => matches!(event, Event::Edge(event) if event.changes_row()),
         };
+        cached.is_profile_state_dirty |= match event {
+            Event::DeviceDeleted => cached.state.profile.is_some(),
+            event => matches!(event, Event::Profile(_)),
+        };
         if let Err(reason) = apply(&mut cached.state, event, item.at) {
             // Deterministic: every replica sees the same event and the same state.
             tracing::error!(device = %item.key, index = at.index, %reason, "device quarantined");

@@ -32,6 +32,7 @@ pub struct CachedDeviceState {
     pub has_new_rejections: bool,
     /// The same for the edge-related state.
     pub is_edge_state_dirty: bool,
+    pub is_profile_state_dirty: bool,
     changed: bool,
     size: StateSize,
 }
@@ -93,6 +94,7 @@ impl CachedDeviceState {
             + size_of_val(&*messages.dead)
             + self.state.rejections.as_deref().map_or(0, |list| list.heap_bytes())
             + self.state.edge.as_deref().map_or(0, |edge| 2 * size_of_val(edge))
+            + self.state.profile.as_deref().map_or(0, |it| it.heap_bytes())
             + self.state.fork.as_deref().map_or(0, |fork| fork.heap_bytes())
             + self.state.rules.as_deref().map_or(0, DeviceRuleState::heap_bytes);
         self.size = StateSize::new(core, separate);
@@ -235,6 +237,9 @@ impl StateCache {
             }
             if std::mem::take(&mut cached.is_edge_state_dirty) {
                 rows::write_edge_state(&cached.state, &key, rows);
+            }
+            if std::mem::take(&mut cached.is_profile_state_dirty) {
+                rows::write_profile_state(&cached.state, &key, rows);
             }
             assert!(cached.changed, "a dirty device is listed once");
             cached.changed = false;

@@ -105,7 +105,7 @@ fn items_of(group: &RaftGroup, entry: &PlainLogEntry, interest: &WatchFilter) ->
     let items = (0u32..).zip(batch::items(payload).flatten());
     items
         .filter(|(position, item)| {
-            interest.matches(&item.key) && !item.key.device.is_enrollment() && !mismatched.contains(position)
+            interest.matches(&item.key) && !item.key.device.is_internal() && !mismatched.contains(position)
         })
         .map(|(position, item)| LiveItem {
             position,

@@ -3,6 +3,7 @@
 //! `apply` maintains the rows on every replica; `journal` and `runtime` serve the devices on the leader.
 
 pub mod alarms;
+pub(crate) mod aliases;
 pub mod apply;
 pub mod batch;
 mod batch_reader;

@@ -87,6 +87,15 @@ pub fn write_edge_state(state: &DeviceState, key: &DeviceKey, rows: &mut RowWrit
     }
 }
 
+/// Writes what a profile has learned, or deletes it with its device.
+pub fn write_profile_state(state: &DeviceState, key: &DeviceKey, rows: &mut RowWriter<'_>) {
+    let row = rows.space.profile_state(key);
+    match &state.profile {
+        Some(profile) => rows.put(row, codec::encode(profile)),
+        None => rows.delete(row),
+    }
+}
+
 pub(super) fn invalid(error: impl std::fmt::Display) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error.to_string())
 }
@@ -161,6 +170,9 @@ pub(super) fn load_with_usage(
     }
     if let Some(bytes) = from.get(&space.twin_fork(key))? {
         state.fork = Some(codec::decode(&bytes).map_err(invalid)?);
+    }
+    if let Some(bytes) = from.get(&space.profile_state(key))? {
+        state.profile = Some(codec::decode(&bytes).map_err(invalid)?);
     }
     Ok((state, usage))
 }

@@ -150,8 +150,8 @@ impl<'a> SearchEvaluator<'a> {
         let key = keys::parse_device(&rows.bytes[device.key.clone()]);
         let key = key.ok_or_else(|| invalid("failed to decode a device key"))?;
         let (state, usage) = decode_core(&rows.bytes[device.core.clone()])?;
-        let Some(view) = device_view(&key.device, &state).filter(|_| !self.only_devices || key.device.is_device())
-        else {
+        let is_listed = key.device.is_device() || !(self.only_devices || key.device.is_login());
+        let Some(view) = device_view(&key.device, &state).filter(|_| is_listed) else {
             return Ok((None, work));
         };
         let mut read = |section: TwinSection| -> io::Result<Json> {

@@ -66,7 +66,7 @@ macro_rules! declare {
 
 declare! {
     rows {
-        /// The core row: registration, session and counters.
+        /// The core row: registration, session and counters. Modules, enrollments and login aliases have one too.
         Device: Shard, b"d", Device(0) =>
             [Compared, Restored, Copied, Reapplied, ByDevice, Searched(&[Device]), Registration, DeviceKeys];
         /// `0 | section u8`
@@ -95,6 +95,9 @@ declare! {
             [Compared, Restored, Copied, Dropped, ByDevice, WithDevice, NotExported, NoKeys];
         EdgeState: Shard, b"c", Device(0) =>
             [Compared, Restored, Copied, Reapplied, ByDevice, WithDevice, NotExported, NoKeys];
+        /// What a profile has learned about the device. The device teaches it again.
+        ProfileState: Shard, b"xprofile/", Device(0) =>
+            [Compared, Restored, Copied, Dropped, ByDevice, WithDevice, NotExported, NoKeys];
         RuleState: Shard, b"r", Device(0) =>
             [Compared, Restored, Copied, Dropped, ByDevice, Searched(&[Device]), NotExported, NoKeys];
         /// `0 | rule`: an open alarm.

@@ -63,7 +63,7 @@ fn the_copied_ranges_are_those_of_the_released_format() {
     assert_eq!(
         Vec::from_iter(names).join(" "),
         "a# c# d# e# f# h# i# j# k# l# m# n# o# p# q# r# t# w# xconflict/# xdead/h/# xdead/r/# xdead/s/# xgroup-session/T \
-         xgroup/T xslo-head/# xslo/# xtally/T xusage-day/# xusage-deleted/# xusage-head/# xusage-midnight/# \
-         xusage-quarter/# xusage/# z# g u"
+         xgroup/T xprofile/# xslo-head/# xslo/# xtally/T xusage-day/# xusage-deleted/# xusage-head/# \
+         xusage-midnight/# xusage-quarter/# xusage/# z# g u"
     );
 }

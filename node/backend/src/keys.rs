@@ -11,6 +11,10 @@ pub fn wrap_command(protection: KeyProtection, device: &DeviceKey, command: Comm
         let command = Box::new(wrap_command(protection, device, *command)?);
         return Ok(Command::Audited { by, command });
     }
+    if let Command::WithAssignment { change, command } = command {
+        let command = Box::new(wrap_command(protection, device, *command)?);
+        return Ok(Command::WithAssignment { change, command });
+    }
     let mut command = command;
     let credentials = match &mut command {
         Command::SetCredentials { credentials, .. }

@@ -226,6 +226,7 @@ impl HttpRequestContext {
         match command {
             Command::PutDevice { .. }
             | Command::PatchDevice { .. }
+            | Command::WithAssignment { .. }
             | Command::PutEnrollment(..)
             | Command::RecordEnrollment { .. }
             | Command::DeleteDevice { .. }

@@ -488,6 +488,13 @@ impl HttpProblem {
             .with("path", path)
             .with("configuration", configuration),
             Refusal::IdReserved { .. } => Self::new(ProblemKind::BadDeviceId, format!("{text}; nothing was created")),
+            Refusal::ProfileInvalid { .. } => Self::new(ProblemKind::InvalidBody, text),
+            Refusal::LoginTaken { .. } => Self::new(
+                ProblemKind::Conflict,
+                format!("{text}; choose another login, or remove it from that device"),
+            )
+            .with("code", "login-taken")
+            .with("field", "login"),
             Refusal::TooManyModules => Self::new(ProblemKind::InvalidBody, format!("{text}; nothing was created")),
             Refusal::RandomUnavailable => Self::from(RandomUnavailableError),
             Refusal::TenantFull { max } => Self::new(

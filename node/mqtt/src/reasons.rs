@@ -218,6 +218,8 @@ pub fn puback(refusal: &Refusal) -> PublishAckReason {
         | Refusal::RootKeyUnavailable { .. }
         | Refusal::RandomUnavailable
         | Refusal::IdReserved { .. }
+        | Refusal::ProfileInvalid { .. }
+        | Refusal::LoginTaken { .. }
         | Refusal::Managed { .. }
         | Refusal::TenantInactive
         | Refusal::Quarantined => PublishAckReason::ImplementationSpecificError,
@@ -251,11 +253,13 @@ pub fn twin_status(refusal: &Refusal) -> u16 {
         | Refusal::MessageInvalid { .. }
         | Refusal::CredentialsInvalid { .. }
         | Refusal::IdReserved { .. }
+        | Refusal::ProfileInvalid { .. }
         | Refusal::GatewayInvalid { .. } => 400,
         Refusal::AlreadyRegistered
         | Refusal::StaleSession { .. }
         | Refusal::OrdinalGap { .. }
         | Refusal::Managed { .. }
+        | Refusal::LoginTaken { .. }
         | Refusal::MessageIdTaken => 409,
         Refusal::MessageQueueFull { .. } | Refusal::TooManyModules | Refusal::TenantFull { .. } => 429,
         Refusal::Quarantined | Refusal::RootKeyUnavailable { .. } | Refusal::RandomUnavailable => 500,

@@ -69,6 +69,7 @@ struct DeviceTail {
     /// The version that the other stamp's tombstone had when the device was created there.
     created_over: Option<u64>,
     has_new_enrollment: bool,
+    has_new_assignment: bool,
     edge: Option<EdgeIdentity>,
     queued: Vec<MessageQueued>,
     /// The position of each of `changes.messages` in the other stamp's queue.
@@ -99,6 +100,7 @@ impl DeviceTail {
             Event::CredentialsChanged { .. } => self.changes.has_new_credentials = true,
             Event::TwinSectionChanged(change) => self.add_step(*change, false),
             Event::Enrolled { .. } => self.has_new_enrollment = true,
+            Event::AssignmentChanged(_) => self.has_new_assignment = true,
             Event::MessageQueued(queued) => self.queued.push(*queued),
             Event::Edge(event) => {
                 let EdgeEvent::IdentityChanged(identity) = *event else {
@@ -118,6 +120,7 @@ impl DeviceTail {
             | Event::OrdinalAdvanced { .. }
             | Event::SessionCommandRefused { .. }
             | Event::PacketRepeated { .. }
+            | Event::Profile(_)
             | Event::PacketIdChanged(_)
             | Event::WillDropped { .. } => return false,
             // This stamp delivers, deduplicates and trims on its own.
@@ -178,7 +181,8 @@ impl DeviceTail {
 
     fn needs_changes_command(&self) -> bool {
         let it = &self.changes;
-        let has_registration = it.has_new_status || it.has_new_gateway || it.has_new_credentials;
+        let has_registration =
+            it.has_new_status || it.has_new_gateway || it.has_new_credentials || self.has_new_assignment;
         it.was_created || it.was_deleted || has_registration || !it.sections.is_empty() || !it.messages.is_empty()
     }
 
@@ -286,6 +290,10 @@ impl PageContents {
     fn add(&mut self, item: ShardBatchItem, erasures: &[ErasureMatcher]) {
         // What the other stamp has recovered stems from this one.
         if item.events.iter().any(is_recovered_batch) {
+            return;
+        }
+        // An alias follows from its device.
+        if item.key.device.is_login() {
             return;
         }
         if is_activity(&item) {

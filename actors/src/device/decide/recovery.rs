@@ -5,8 +5,8 @@ use super::DecisionContext;
 use crate::device::document::CanonicalJson;
 use crate::device::twin::apply_patch;
 use crate::device::{
-    DeviceRegistration, Event, Precondition, RecoveredChanges, RecoveredState, RecoveryCommand, Refusal,
-    RegistrationStatus, SectionHistory, TwinFork, TwinForked, TwinSection,
+    AssignmentChange, DeviceRegistration, Event, Precondition, RecoveredChanges, RecoveredState, RecoveryCommand,
+    Refusal, RegistrationStatus, SectionHistory, TwinFork, TwinForked, TwinSection,
 };
 use crate::edge::{EdgeEvent, EdgeIdentity};
 use crate::rules;
@@ -46,7 +46,9 @@ impl WorkingState<'_> {
             }
             return Ok(());
         };
-        match self.state.registration.clone() {
+        let own = self.state.registration.clone();
+        let is_unchanged = own.as_ref().is_none_or(|own| own.updated_at < changes.since);
+        match own {
             Some(own) => self.recover_registration(changes, &own, theirs)?,
             None if changes.was_created => self.run_decision(|context| {
                 context.put_device(
@@ -57,6 +59,10 @@ impl WorkingState<'_> {
                 )
             })?,
             None => return Ok(()),
+        }
+        if is_unchanged {
+            let change = AssignmentChange::replace_with(theirs.assignment.as_deref());
+            self.run_decision(|context| context.change_assignment(&change))?;
         }
         for (section, json) in &changes.sections {
             let own = self.state.twin.section(*section);

@@ -78,6 +78,9 @@ impl DecisionContext<'_> {
         new: &Option<DeviceId>,
         events: &mut Vec<Event>,
     ) -> Result<(), Refusal> {
+        if self.key.device.is_login() {
+            return self.point_alias(new, events);
+        }
         if new.as_ref() == Some(&self.key.device) {
             let reason = "a device cannot be its own gateway; omit the gateway".to_owned();
             return Err(Refusal::GatewayInvalid { reason });
@@ -103,6 +106,16 @@ impl DecisionContext<'_> {
         let gateway = new.clone();
         events.push(Event::GatewayAssigned { gateway });
         events.extend(self.follow_gateway(new.as_ref()));
+        Ok(())
+    }
+
+    /// An alias has its device as its gateway. With an edge there, it would be mirrored like a device.
+    fn point_alias(&self, device: &Option<DeviceId>, events: &mut Vec<Event>) -> Result<(), Refusal> {
+        if let Some(edge) = self.edge_with_gateway(device.as_ref()) {
+            return Err(Refusal::edge(format!("{edge} is an edge; it cannot have a login")));
+        }
+        let gateway = device.clone();
+        events.push(Event::GatewayAssigned { gateway });
         Ok(())
     }
 
@@ -141,7 +154,10 @@ impl DecisionContext<'_> {
         }
         let is_still_valid = |proven: &VerifiedCredential| match credentials {
             Some(credentials) => credentials.covers(proven),
-            None => self.policy.open_devices || *proven == VerifiedCredential::Gateway,
+            None => {
+                self.policy.open_devices
+                    || matches!(proven, VerifiedCredential::Gateway | VerifiedCredential::LoginToken)
+            }
         };
         let session = self.state.session.as_deref();
         let ended = session.filter(|s| (s.connected || s.lost) && !is_still_valid(&s.proven));

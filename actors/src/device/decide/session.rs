@@ -3,7 +3,7 @@
 
 use super::DecisionContext;
 use crate::device::{
-    check_telemetry, CloseCause, DeviceCredentials, DeviceSession, Event, KeyOwner, OpenSession, Refusal,
+    check_telemetry, AuthProof, CloseCause, DeviceCredentials, DeviceSession, Event, KeyOwner, OpenSession, Refusal,
     RegistrationStatus, SessionOpened, VerifiedCredential, EXPIRY_NEVER_SECS,
 };
 use crate::device::{SessionSubscription, Will};
@@ -21,7 +21,8 @@ impl DecisionContext<'_> {
                 if self.policy.auto_register
                     && self.key.device.is_device()
                     && self.policy.local_edge.is_none()
-                    && open.via.is_none() =>
+                    && open.via.is_none()
+                    && !matches!(open.proof, AuthProof::Login(_)) =>
             {
                 self.check_id_not_reserved()?;
                 events.push(Event::DeviceRegistered {
@@ -100,11 +101,18 @@ impl DecisionContext<'_> {
         if let Some(gateway) = &open.via {
             return self.check_gateway(gateway).map(|()| VerifiedCredential::Gateway);
         }
+        let proof = match &open.proof {
+            AuthProof::Login(login) => match self.confirm_login(login)? {
+                Some(token) => return Ok(token),
+                None => &login.proof,
+            },
+            proof => proof,
+        };
         let registration = self.state.registration.as_ref();
         match registration.and_then(|registration| registration.credentials.as_deref()) {
             Some(credentials) => {
                 self.unwrap_keys(credentials)?
-                    .verify(&open.proof, self.now, self.policy.token_tolerance_secs)
+                    .verify(proof, self.now, self.policy.token_tolerance_secs)
             }
             None if self.policy.open_devices => Ok(VerifiedCredential::Nothing),
             None => Err(Refusal::NotProven),

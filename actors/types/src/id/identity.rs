@@ -1,10 +1,13 @@
-//! Identities that are stored like devices: modules and individual enrollments (`docs/adr/0101`). Their ids contain a
-//! slash, which no device id does. They require [`crate::level::Level::SECURITY`].
+//! Identities that are stored like devices: modules and individual enrollments (`docs/adr/0101`), which require
+//! [`crate::level::Level::SECURITY`], and the aliases of logins (`docs/adr/0156`). Their ids contain a slash, which no
+//! device id does.
 
 use super::{DeviceId, DeviceKey, InvalidDeviceId};
 
 const MODULE_INFIX: &str = "/modules/";
 const ENROLLMENT_PREFIX: char = '/';
+/// The start of the id of every alias.
+pub const LOGIN_PREFIX: &str = "/login/";
 /// Maximum combined length of the ids of a module and its device.
 pub const MODULE_IDS_LEN_MAX: usize = 240;
 pub const MODULES_PER_DEVICE_MAX: usize = 50;
@@ -16,6 +19,8 @@ pub enum IdentityKind {
     Module,
     /// `/REGISTRATION`
     Enrollment,
+    /// `/login/HASH`. Requires [`crate::level::Level::PROFILES`].
+    Login,
 }
 
 impl IdentityKind {
@@ -24,6 +29,7 @@ impl IdentityKind {
             Self::Device => "device",
             Self::Module => "module",
             Self::Enrollment => "enrollment",
+            Self::Login => "login",
         }
     }
 }
@@ -39,12 +45,20 @@ impl DeviceId {
 
     /// Parses an id of any kind. Not for the input of clients.
     pub fn parse_stored(text: &str) -> Result<Self, InvalidDeviceId> {
+        if let Some(hash) = text.strip_prefix(LOGIN_PREFIX) {
+            return Self::parse(hash).map(|_| Self(text.into()));
+        }
         text.strip_prefix(ENROLLMENT_PREFIX)
             .map_or_else(|| Self::parse_with_module(text), Self::of_enrollment)
     }
 
     pub fn of_enrollment(registration: &str) -> Result<Self, InvalidDeviceId> {
         Self::parse(registration).map(|id| Self(format!("{ENROLLMENT_PREFIX}{id}").into()))
+    }
+
+    pub fn of_login(hash: &[u8; 32]) -> Self {
+        let digits: String = hash.iter().map(|byte| format!("{byte:02x}")).collect();
+        Self(format!("{LOGIN_PREFIX}{digits}").into())
     }
 
     pub fn with_module(&self, module: &str) -> Result<Self, InvalidDeviceId> {
@@ -62,6 +76,7 @@ impl DeviceId {
     pub fn kind(&self) -> IdentityKind {
         match self.0.find('/') {
             None => IdentityKind::Device,
+            Some(0) if self.is_login() => IdentityKind::Login,
             Some(0) => IdentityKind::Enrollment,
             Some(_) => IdentityKind::Module,
         }
@@ -71,12 +86,21 @@ impl DeviceId {
         self.kind() == IdentityKind::Device
     }
 
-    #[inline]
     pub fn is_enrollment(&self) -> bool {
+        self.kind() == IdentityKind::Enrollment
+    }
+
+    pub fn is_login(&self) -> bool {
+        self.0.starts_with(LOGIN_PREFIX)
+    }
+
+    /// Whether it is an enrollment or an alias, which rules and consumers never see.
+    #[inline]
+    pub fn is_internal(&self) -> bool {
         self.0.starts_with(ENROLLMENT_PREFIX)
     }
 
-    /// The device id or the registration id. It determines the shard.
+    /// The device id, the registration id or the rest of an alias's id. It determines the shard.
     pub fn owner(&self) -> &str {
         match self.0.split_once('/') {
             None => &self.0,

@@ -27,6 +27,7 @@ fn found(id: &str) -> FoundDevice {
         gateway: None,
         credentials: actors::device::CredentialsKind::None,
         enrolled: None,
+        assignment: None,
         messages: 0,
     };
     FoundDevice { view, twin: None }

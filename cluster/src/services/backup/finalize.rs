@@ -15,6 +15,7 @@ use crate::erasure::{search_rows, stored_identities, ErasureMatcher};
 use crate::feed;
 use crate::keys::KeyRange;
 use crate::raft::machine::{GroupShared, RowWriter, PAYLOAD_BARRIER};
+use crate::shard::aliases::read_aliases;
 use crate::shard::batch::BatchBuilder;
 use crate::shard::erased_device::deletion_events;
 use crate::shard::renumbering::{Renumbering, TERMS_SKIPPED};
@@ -69,7 +70,7 @@ pub(super) fn erase(group: &mut GroupReplay, erased: &[(DeviceKey, Timestamp)]) 
         let mut batch = BatchBuilder::default();
         batch.push(key, version, *at, &events);
         group.apply_next(group.at.term, Some(batch.take()))?;
-        count += u64::from(is_registered);
+        count += u64::from(is_registered && !key.device.is_login());
     }
     let mut sections = searched_sections(RowGroup::of(group.shared.shard));
     sections.retain(|section| match section {
@@ -115,6 +116,28 @@ impl GroupReplay {
             ids.extend(stored_identities((space, &*view), &jobs, device)?);
         }
         Ok(ids.into_iter().map(|id| DeviceKey::new(device.tenant, id)).collect())
+    }
+
+    /// The login aliases that point to the devices, each with the time of its device.
+    pub fn aliases_of(&self, erased: &[(DeviceKey, Timestamp)]) -> io::Result<Vec<(DeviceKey, Timestamp)>> {
+        let (mut devices, mut found) = (BTreeMap::<DeviceKey, Timestamp>::new(), Vec::new());
+        for (key, until) in erased {
+            let last = devices.entry(key.clone()).or_default();
+            *last = (*last).max(*until);
+        }
+        self.shared.write_back()?;
+        let (space, view) = self.shared.pinned()?;
+        for tenant in BTreeSet::from_iter(devices.keys().map(|key| key.tenant)) {
+            let mut add = |alias, device| {
+                let until = devices.get(&DeviceKey::new(tenant, device));
+                found.extend(until.map(|until| (DeviceKey::new(tenant, alias), *until)));
+            };
+            let mut after = read_aliases((space, &*view), tenant, None, &mut add)?;
+            while let Some(last) = after {
+                after = read_aliases((space, &*view), tenant, Some(&last), &mut add)?;
+            }
+        }
+        Ok(found)
     }
 
     fn erase_sections(&mut self, subject: ErasureSubject, sections: &[ReplicaSection]) -> io::Result<()> {

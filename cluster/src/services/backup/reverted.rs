@@ -64,6 +64,9 @@ impl StateRestore {
             let (Some(key), Some(before)) = (keys::parse_device(row), registration(core)?) else {
                 return Ok(());
             };
+            if key.device.is_login() {
+                return Ok(());
+            }
             let after = later_view.get(&later_space.device(&key))?;
             let after = after.map(|core| registration(&core)).transpose()?.flatten();
             let identity = |row: Option<Vec<u8>>| EdgeState::decode_row(&row?).ok()?.identity;
@@ -132,7 +135,11 @@ fn device_changes(before: &DeviceRegistration, after: Option<&DeviceRegistration
     };
     let disabled = (is_enabled && after.status == RegistrationStatus::Disabled).then_some("disabled");
     let is_revoked = after.credentials.as_deref().is_some_and(DeviceCredentials::is_revoked);
-    let changed = (!same_credentials).then_some(if is_revoked { "revoked" } else { CREDENTIALS_CHANGED });
+    let has_lost_token = before
+        .login()
+        .is_some_and(|it| it.is_token() && Some(it) != after.login());
+    let changed =
+        (!same_credentials || has_lost_token).then_some(if is_revoked { "revoked" } else { CREDENTIALS_CHANGED });
     disabled.into_iter().chain(changed).collect()
 }
 

@@ -222,7 +222,20 @@ impl JobDispatcher {
 
     /// Returns whether the execution may have started, which uses a permit.
     async fn start(&self, handle: &ShardHandle, key: DeviceKey, id: JobId, job: &JobRecord) -> bool {
+        let alias = match job.plan.work {
+            JobAction::Delete => self.cluster.alias_of(&key, Instant::now() + DEADLINE).await.ok(),
+            _ => None,
+        };
         let result = send_to_device(handle, key.clone(), ExecutionRequest::Start { job: id }).await;
+        if let Some(alias) = alias.flatten() {
+            if let Err(error) = self
+                .cluster
+                .release_alias(&key, &alias, Instant::now() + DEADLINE)
+                .await
+            {
+                tracing::debug!(device = %key, %error, "failed to remove a login alias");
+            }
+        }
         if matches!(job.plan.work, JobAction::Delete | JobAction::Status(_)) {
             if let Err(error) = self.cluster.reconcile_modules(&key, Instant::now() + DEADLINE).await {
                 tracing::warn!(device = %key, %error, "failed to delete or disconnect the device's modules");

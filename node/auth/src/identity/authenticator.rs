@@ -330,7 +330,7 @@ mod tests {
                 AuthProof::Nothing => "nothing",
                 AuthProof::Signature { .. } if identity.policy.is_some() => "signature of a policy",
                 AuthProof::Signature { .. } => "signature",
-                AuthProof::Policy(_) => "unexpected policy proof",
+                AuthProof::Policy(_) | AuthProof::Login(_) => "unexpected proof",
                 AuthProof::Password(_) => "password",
                 AuthProof::Certificate { authorised: true, .. } => "authority",
                 AuthProof::Certificate { .. } => "certificate",

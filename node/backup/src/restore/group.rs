@@ -94,7 +94,9 @@ pub(super) async fn restore(
             erased = erased.into_iter().collect::<BTreeMap<_, _>>().into_iter().collect();
         }
         let shard = group.shard();
+        let aliases = group.aliases_of(&erased)?;
         erased.retain(|(key, _)| shard == ShardId::CATALOG || context.shards.audit_shards_of(key).contains(&shard));
+        erased.extend(aliases);
         let partial = context.erased.partial.iter();
         for subject in partial.filter(|subject| context.shards.shard_of(&subject.device) == shard) {
             group.erase_messages(subject.clone())?;

@@ -209,6 +209,8 @@ impl DecisionContext<'_> {
             // A former edge must not be able to lock the device out.
             StateRecord::CertificateUsed(_) if has_left => Vec::new(),
             StateRecord::CertificateUsed(sha256) => self.apply_certificate_use(sha256)?,
+            // The hub has registered the child, or the upload would not have reached this point.
+            StateRecord::ChildRegistered { .. } => Vec::new(),
             StateRecord::TwinProposal(proposal) => self.merge_proposal(sender, proposal, at)?,
         };
         Ok(self.with_job_effects(&command, events))

@@ -3,7 +3,7 @@
 
 use crate::device::decide::working_state::WorkingState;
 use crate::device::decide::DecisionContext;
-use crate::device::{announced_model, Event, Refusal, TwinSection};
+use crate::device::{announced_model, AssignmentChange, Event, Refusal, TwinSection};
 use crate::edge::{AlarmSummary, DeviceSync, EdgeEvent, MirrorExtension, StateRecord, WholeSync};
 
 impl DecisionContext<'_> {
@@ -79,6 +79,8 @@ impl WorkingState<'_> {
             .used_certificate
             .filter(|used| self.remove_ended_credentials(&mut sync.snapshot, used));
         self.sync(&sync, extras.gateway.as_ref())?;
+        let assignment = AssignmentChange::replace_with(extras.assignment.as_deref());
+        self.run_decision(|it| it.change_assignment(&assignment))?;
         if has_news && is_current {
             self.copy_section(TwinSection::Reported, &sync.snapshot);
         } else if has_news {

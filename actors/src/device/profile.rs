@@ -1,0 +1,64 @@
+//! What a profile learns about a device at run time. The profile's name is in [`super::ProfileAssignment`]. Everything
+//! here requires [`crate::level::Level::PROFILES`], and the order of variants and fields is the storage format.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Command, DeviceState, Event};
+use crate::id::DeviceId;
+
+/// Stored in a separate row, unless it is the default. An edge and upstream each have their own.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct DeviceProfileState {}
+
+impl DeviceProfileState {
+    /// Estimated, for the limits of caches.
+    pub fn heap_bytes(&self) -> usize {
+        size_of::<Self>()
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum ProfileCommand {
+    /// Registers the device as a child of `gateway`, also on an edge. Fails if the device exists.
+    RegisterChild { gateway: DeviceId },
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub enum ProfileEvent {
+    /// The device has another profile, or none.
+    Cleared,
+}
+
+impl ProfileEvent {
+    pub(super) fn apply(&self, state: &mut DeviceState) {
+        let profile = state.profile.get_or_insert_default();
+        match self {
+            Self::Cleared => **profile = DeviceProfileState::default(),
+        }
+        state.profile.take_if(|it| **it == DeviceProfileState::default());
+    }
+}
+
+impl From<ProfileCommand> for Command {
+    fn from(command: ProfileCommand) -> Self {
+        Self::Profile(Box::new(command))
+    }
+}
+
+impl From<ProfileEvent> for Event {
+    fn from(event: ProfileEvent) -> Self {
+        Self::Profile(Box::new(event))
+    }
+}
+
+impl Command {
+    /// The gateway of a [`ProfileCommand::RegisterChild`].
+    pub fn registering_gateway(&self) -> Option<&DeviceId> {
+        let Self::Profile(command) = self.without_audit() else {
+            return None;
+        };
+        match &**command {
+            ProfileCommand::RegisterChild { gateway } => Some(gateway),
+        }
+    }
+}
