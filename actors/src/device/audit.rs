@@ -154,6 +154,8 @@ fn credentials_summary(credentials: Option<&DeviceCredentials>) -> Value {
             "newest": hex(&issued.certificates.last().map(|it| Thumbprint(it.sha256.to_vec()))),
         }),
         Some(DeviceCredentials::Authority) => json!({ "type": "authority" }),
+        // The fingerprint shows a change. It covers the secret salt, so it does not help to guess the password.
+        Some(DeviceCredentials::Password(hash)) => json!({ "type": "password", "version": hash.fingerprint() }),
         Some(DeviceCredentials::Keys { primary, secondary }) => json!({
             "type": "keys", "primary_sha256": primary.fingerprint(), "secondary_sha256": secondary.fingerprint(),
         }),

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use subtle::{Choice, ConstantTimeEq};
 
-use super::{IssuedCredentials, Refusal, VALID_CERTIFICATES_MAX};
+use super::{IssuedCredentials, PasswordHash, Refusal, VALID_CERTIFICATES_MAX};
 use crate::audit::short_hex;
 use crate::time::Timestamp;
 
@@ -49,6 +49,8 @@ pub enum DeviceCredentials {
     Authority,
     /// Certificates from the tenant's CA. Requires [`crate::level::Level::SECURITY`].
     Issued(Box<IssuedCredentials>),
+    /// A [`PasswordHash`] in its stored form. Requires [`crate::level::Level::PROFILES`].
+    Password(SecretKey),
 }
 
 /// The proof of identity that a device presents with its CONNECT.
@@ -77,6 +79,8 @@ pub enum AuthProof {
     Policy([u8; 32]),
     /// The client came through the alias of a login. Requires [`crate::level::Level::PROFILES`].
     Login(Box<super::LoginProof>),
+    /// The digest of the stored hash against which the caller has verified the password.
+    VerifiedPassword([u8; 32]),
 }
 
 /// The credential that a session was opened with. The session ends when that credential is revoked.
@@ -85,7 +89,7 @@ pub enum VerifiedCredential {
     /// No authentication was required.
     #[default]
     Nothing,
-    /// SHA-256 of the key.
+    /// SHA-256 of the key, or of the stored [`PasswordHash`].
     Key([u8; 32]),
     Thumbprint(Thumbprint),
     Authority,
@@ -107,6 +111,7 @@ pub enum CredentialsKind {
     Authority,
     /// With the expiry of the newest certificate; `None` after a revocation.
     Issued(Option<Timestamp>),
+    Password,
 }
 
 impl CredentialsKind {
@@ -116,6 +121,7 @@ impl CredentialsKind {
             Some(DeviceCredentials::Keys { .. }) => Self::Keys,
             Some(DeviceCredentials::Thumbprints { .. }) => Self::Thumbprints,
             Some(DeviceCredentials::Authority) => Self::Authority,
+            Some(DeviceCredentials::Password(_)) => Self::Password,
             Some(DeviceCredentials::Issued(issued)) => Self::Issued(issued.certificates.last().map(|it| it.expires_at)),
         }
     }
@@ -128,6 +134,7 @@ impl CredentialsKind {
             Self::Authority => "authority",
             Self::Issued(Some(_)) => "issued",
             Self::Issued(None) => "revoked",
+            Self::Password => "password",
         }
     }
 }
@@ -156,7 +163,8 @@ impl DeviceCredentials {
             DeviceCredentials::Issued(issued) if issued.certificates.len() > VALID_CERTIFICATES_MAX => {
                 bad(format!("a device has at most {VALID_CERTIFICATES_MAX} certificates"))
             }
-            DeviceCredentials::Authority | DeviceCredentials::Issued(_) => Ok(()),
+            DeviceCredentials::Password(hash) if hash.wrapped().is_none() => PasswordHash::from_secret(hash).map(drop),
+            DeviceCredentials::Authority | DeviceCredentials::Issued(_) | DeviceCredentials::Password(_) => Ok(()),
         }
     }
 
@@ -206,16 +214,21 @@ impl DeviceCredentials {
                     .ok_or(Refusal::NotProven)?
                     .verify(proof, now, tolerance_secs),
             },
+            (DeviceCredentials::Password(hash), AuthProof::VerifiedPassword(digest)) if hash.digest() == *digest => {
+                Ok(VerifiedCredential::Key(*digest))
+            }
             // A policy key can substitute for device keys only, not for certificates.
             (DeviceCredentials::Keys { .. }, AuthProof::Policy(key)) => Ok(VerifiedCredential::Policy(*key)),
             _ => Err(Refusal::NotProven),
         }
     }
 
-    /// The symmetric keys that are valid, including those of a device that has not used its certificate yet.
+    /// The secrets that are valid, including the keys of a device that has not used its certificate yet. The hash of a
+    /// password counts as both.
     pub fn keys(&self) -> Option<[&SecretKey; 2]> {
         match self {
             Self::Keys { primary, secondary } => Some([primary, secondary]),
+            Self::Password(hash) => Some([hash, hash]),
             Self::Issued(issued) => match &issued.bootstrap {
                 Some(super::issued::BootstrapCredentials::Keys(primary, secondary)) => Some([primary, secondary]),
                 _ => None,
@@ -256,6 +269,7 @@ impl DeviceCredentials {
             (DeviceCredentials::Keys { primary, secondary }, VerifiedCredential::Key(digest)) => {
                 [primary, secondary].iter().any(|key| key.digest() == *digest)
             }
+            (DeviceCredentials::Password(hash), VerifiedCredential::Key(digest)) => hash.digest() == *digest,
             (DeviceCredentials::Thumbprints { primary, secondary }, VerifiedCredential::Thumbprint(known)) => {
                 [primary, secondary].into_iter().flatten().any(|stored| stored == known)
             }

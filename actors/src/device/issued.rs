@@ -45,6 +45,8 @@ impl From<DeviceCredentials> for IssuedCredentials {
             }
             DeviceCredentials::Authority => BootstrapCredentials::Authority,
             DeviceCredentials::Issued(issued) => return *issued,
+            // A password cannot be exchanged for a certificate.
+            DeviceCredentials::Password(_) => return Self::default(),
         };
         Self {
             bootstrap: Some(bootstrap),

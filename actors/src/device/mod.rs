@@ -22,6 +22,7 @@ mod issued;
 pub mod jobs;
 mod login;
 mod messages;
+mod password;
 mod profile;
 mod refusal;
 mod rejections;
@@ -67,6 +68,7 @@ pub use messages::{
     check_message, CloudToDeviceMessage, DeadLetterEntry, DeliveryOutcome, MessageQueueState, QueuedMessage,
     Settlement, PACKET_IDS, PUSHED_MAX,
 };
+pub use password::{PasswordHash, PASSWORD_SALT_BYTES};
 pub use profile::{DeviceProfileState, ProfileCommand, ProfileEvent};
 pub use refusal::Refusal;
 pub use rejections::{

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::TwinSection;
+use super::{SecretKey, TwinSection};
 use crate::id::DeviceId;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
@@ -95,6 +95,10 @@ pub enum Refusal {
     /// Decided outside the device actor.
     #[error("the device {device} already has this login")]
     LoginTaken { device: DeviceId },
+    /// The gateway must verify the client's password against this stored hash, and repeat `OpenSession` with
+    /// [`super::AuthProof::VerifiedPassword`]. Requires [`crate::level::Level::PROFILES`].
+    #[error("the device authenticates with a password")]
+    PasswordRequired(SecretKey),
 }
 
 impl Refusal {

@@ -232,6 +232,7 @@ impl DeviceCredentials {
                 primary: change(primary)?,
                 secondary: change(secondary)?,
             },
+            DeviceCredentials::Password(hash) => DeviceCredentials::Password(change(hash)?),
             DeviceCredentials::Thumbprints { .. } | DeviceCredentials::Authority => self.clone(),
             DeviceCredentials::Issued(issued) => {
                 let mut issued = issued.clone();
@@ -253,6 +254,7 @@ impl DeviceCredentials {
                     secondary: other_secondary,
                 },
             ) => primary.is_stored_as(other_primary) && secondary.is_stored_as(other_secondary),
+            (DeviceCredentials::Password(own), DeviceCredentials::Password(other)) => own.is_stored_as(other),
             (DeviceCredentials::Issued(own), DeviceCredentials::Issued(other)) => {
                 own == other
                     || own.certificates == other.certificates

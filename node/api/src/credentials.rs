@@ -1,4 +1,4 @@
-//! Credentials of a device: symmetric keys, certificate thumbprints or CA-signed certificates.
+//! Credentials of a device: symmetric keys, a password, certificate thumbprints or CA-signed certificates.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -27,6 +27,48 @@ pub enum CredentialsBody {
     Authority {},
     /// Certificates from the tenant's CA, the oldest first. An empty list revokes them.
     Issued { certificates: Vec<IssuedCertificateView> },
+    /// A password. A PUT has one of the two fields, and a response has neither.
+    Password {
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        #[schema(value_type = Option<String>)]
+        password: Option<DevicePassword>,
+        /// As an export contains it.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        password_hash: Option<String>,
+    },
+}
+
+pub const PASSWORD_BYTES_MAX: usize = 1024;
+
+/// The password of a device. Neither its `Debug` output nor a parse error contains it.
+#[derive(Clone, PartialEq, Eq, Serialize)]
+pub struct DevicePassword(pub String);
+
+impl DevicePassword {
+    /// # Errors
+    /// Why no device could log in with it, as the rest of a sentence about the password.
+    pub fn check(&self) -> Result<(), String> {
+        match self.0.len() {
+            0 => Err("is empty".to_owned()),
+            bytes if bytes > PASSWORD_BYTES_MAX => Err(format!("has more than {PASSWORD_BYTES_MAX} bytes")),
+            _ if self.0.contains(['\n', '\r', '\0']) => Err("contains a line break or a zero byte".to_owned()),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl<'de> Deserialize<'de> for DevicePassword {
+    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let text = String::deserialize(deserializer);
+        text.map(Self)
+            .map_err(|_| serde::de::Error::custom("a password must be a JSON string"))
+    }
+}
+
+impl std::fmt::Debug for DevicePassword {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Password(***)")
+    }
 }
 
 /// The keys in a [`CredentialsBody`] response. Unlike that type, it accepts the kinds and fields of newer nodes.

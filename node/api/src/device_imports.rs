@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use utoipa::{IntoParams, ToSchema};
 
-use crate::credentials::IssuedCertificateView;
+use crate::credentials::{DevicePassword, IssuedCertificateView};
 use crate::devices::DeviceStatus;
 use crate::problem::ProblemBody;
 
@@ -25,7 +25,7 @@ pub struct DeviceRecord {
     /// The gateway device that may act for this device.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub gateway: Option<String>,
-    /// `keys`, `thumbprints` or `authority`. Not needed if a key or a thumbprint is given.
+    /// `keys`, `password`, `thumbprints` or `authority`. Not needed if a key, a password or a thumbprint is given.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub credentials: Option<String>,
     /// In base64. An omitted key is kept if the device has one, and generated otherwise.
@@ -33,6 +33,13 @@ pub struct DeviceRecord {
     pub primary_key: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub secondary_key: Option<String>,
+    /// Only in imports.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub password: Option<DevicePassword>,
+    /// The salted hash that an export contains instead of the password.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub password_hash: Option<String>,
     /// In hexadecimal.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub primary_thumbprint: Option<String>,
@@ -64,10 +71,13 @@ impl DeviceRecord {
             &self.credentials,
             &self.primary_key,
             &self.secondary_key,
+            &self.password_hash,
             &self.primary_thumbprint,
             &self.secondary_thumbprint,
         ];
-        self.certificates.is_some() || fields.into_iter().flatten().any(|text| !text.is_empty())
+        self.certificates.is_some()
+            || self.password.is_some()
+            || fields.into_iter().flatten().any(|text| !text.is_empty())
     }
 }
 

@@ -8,6 +8,7 @@ pub mod consumer_auth;
 pub mod https;
 pub mod identity;
 pub mod keys;
+pub mod login;
 pub mod provisioning;
 pub mod proxy;
 pub mod store_access;

@@ -217,11 +217,17 @@ fn listen(reader: &mut ConfigReader<'_>, config: &NodeConfig) {
             reader.reject("listen", name, reason);
             continue;
         }
-        if remote != ListenRemote::All {
+        let serves_devices = ["mqtt", "ws"].contains(name);
+        if remote != ListenRemote::All && (!serves_devices || listen.plaintext_networks.is_empty()) {
+            let alternative = if serves_devices {
+                "; for devices without TLS, list their networks in listen.plaintext_networks"
+            } else {
+                ""
+            };
             let reason = format!(
                 "{address} can be reached from other machines and is not encrypted; listen on 127.0.0.1 and serve \
                  remote clients through a TLS listener with listen.remote = \"tls\" (or set it to \"all\" to allow \
-                 plaintext)"
+                 plaintext){alternative}"
             );
             reader.reject("listen", name, reason);
         }

@@ -170,6 +170,7 @@ node_keys! {
     }
     Reload, Ignored, Differs {
         "artifacts": url;
+        "listen": plaintext_networks;
     }
     Restart, Ignored, Rejects {
         "listen": amqp amqps http https kafka kafkas mqtt mqtts postgres postgres_tls ws ws_origins wss;

@@ -25,6 +25,7 @@ pub mod keys;
 pub mod kms;
 mod members;
 mod messages;
+mod networks;
 mod object_store;
 pub mod oidc;
 mod peer_renewal;
@@ -178,6 +179,8 @@ pub struct Listen {
     pub remote: ListenRemote,
     /// Origins allowed to open a WebSocket, in addition to local ones.
     pub ws_origins: Vec<String>,
+    /// Networks from which devices may log in without TLS.
+    pub plaintext_networks: Vec<ipnet::IpNet>,
 }
 
 /// Which listeners may bind to a non-loopback address.

@@ -3,7 +3,7 @@
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
-use node_auth::proxy::{parse_network, ProxyNetworks, ProxySettings};
+use node_auth::proxy::{ProxyNetworks, ProxySettings};
 
 use crate::reader::ConfigReader;
 
@@ -35,16 +35,10 @@ fn read_networks(
     (networks_key, listeners_key): (&'static str, &'static str),
     supported: &[&str],
 ) -> ProxyNetworks {
-    let mut list = ProxyNetworks::default();
-    for text in reader.texts(SECTION, networks_key) {
-        match parse_network(&text) {
-            Some(network) => list.networks.push(network),
-            None => {
-                let reason = format!("{text:?} is not an IP address or a network such as \"10.0.1.0/24\"");
-                reader.reject(SECTION, networks_key, reason);
-            }
-        }
-    }
+    let mut list = ProxyNetworks {
+        networks: crate::networks::read(reader, SECTION, networks_key),
+        listeners: Vec::new(),
+    };
     if list.networks.iter().any(|network| network.prefix_len() == 0) {
         let reason = "includes every address, so a client can choose its own; list only the load balancers";
         reader.warn(SECTION, networks_key, reason);

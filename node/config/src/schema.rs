@@ -212,6 +212,7 @@ fn listen(reader: &mut ConfigReader<'_>) -> Listen {
         kafka_advertised: kafka_advertised(reader),
         remote: tls::remote(reader),
         ws_origins: origins(reader),
+        plaintext_networks: crate::networks::plaintext(reader),
     }
 }
 

@@ -46,6 +46,7 @@ impl ComparableValue {
             name if name.starts_with("oidc.") && config.oidc.is_none() => Self::all_of([]),
             "azure.hub_hosts" => Self::all_of(config.azure.hub_hosts.clone()),
             "listen.ws_origins" => Self::all_of(config.listen.ws_origins.clone()),
+            "listen.plaintext_networks" => Self::present(!config.listen.plaintext_networks.is_empty()),
             name if name.starts_with("listen.") => {
                 let mut listeners = config.listen.plain().into_iter().chain(config.listen.encrypted());
                 Self::listener(listeners.find(|it| it.0 == key.parts().1).map(|it| it.1))

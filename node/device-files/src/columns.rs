@@ -12,13 +12,15 @@ const COLUMNS_MAX: usize = 2_000;
 const NAME_BYTES_MAX: usize = 512;
 
 /// The fields outside the twin, in the order of an export, each with the header names that select it.
-pub const FIELDS: [(&str, &[&str]); 9] = [
+pub const FIELDS: [(&str, &[&str]); 11] = [
     ("id", &["id", "device", "deviceid"]),
     ("status", &["status"]),
     ("gateway", &["gateway"]),
     ("credentials", &["credentials"]),
     ("primary_key", &["primarykey", "key"]),
     ("secondary_key", &["secondarykey"]),
+    ("password", &["password"]),
+    ("password_hash", &["passwordhash"]),
     ("primary_thumbprint", &["primarythumbprint", "thumbprint"]),
     ("secondary_thumbprint", &["secondarythumbprint"]),
     ("certificates", &["certificates"]),

@@ -11,6 +11,7 @@ use cluster::config::ClusterSecret;
 use futures::future::LocalBoxFuture;
 use node_archive::Archive;
 use node_auth::identity::HubHosts;
+use node_auth::login::LoginGuard;
 use node_auth::provisioning::Registrar;
 use node_auth::proxy::TrustedProxies;
 use node_auth::tls::ServerTls;
@@ -86,6 +87,8 @@ pub struct HttpConfig {
     pub tls: Option<HttpTls>,
     /// Load balancers that may report the address of a client. Default: none.
     pub proxies: TrustedProxies,
+    /// Verifies the passwords of devices, together with MQTT. Default: a separate guard.
+    pub logins: LoginGuard,
     /// Per-shard concurrency limiters, shared with MQTT. Default: separate limiters for 16 shards.
     pub limiters: Arc<ShardLimiters>,
     /// Audit buffer for denied requests and operations on this node. Default: a separate buffer.
@@ -176,6 +179,7 @@ impl HttpConfig {
             stop_timeout: Duration::from_secs(10),
             tls: None,
             proxies: TrustedProxies::default(),
+            logins: LoginGuard::default(),
             limiters: ShardLimiters::new(16),
             audit: AuditBuffer::new(),
             registrar: None,

@@ -1,4 +1,4 @@
-//! Device credential endpoints: symmetric keys, certificate thumbprints or CA-signed certificates.
+//! Device credential endpoints: symmetric keys, a password, certificate thumbprints or CA-signed certificates.
 
 use actix_web::http::header::{HeaderValue, CACHE_CONTROL, ETAG};
 use actix_web::{web, HttpResponse};
@@ -24,7 +24,7 @@ const KEY_BYTES: usize = 32;
 
 #[utoipa::path(get, path = "/api/v1/devices/{id}/credentials", tag = "devices", operation_id = "getCredentials",
     params(("id" = String, Path, description = "Device id")),
-    responses((status = 200, description = "The credentials, including secrets. ETag is the version of the registration", body = CredentialsBody)))]
+    responses((status = 200, description = "The credentials, including keys but no password. ETag is the version of the registration", body = CredentialsBody)))]
 pub async fn get(context: HttpRequestContext, id: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let device = context.device(&id)?;
     let reply = context
@@ -45,7 +45,7 @@ pub async fn put(
 ) -> Result<HttpResponse, HttpProblem> {
     let device = context.device(&id)?;
     let body: CredentialsBody = body.object(&[JSON])?;
-    let credentials = read(&context, body)?.map(Box::new);
+    let credentials = read(&context, &device, body).await?.map(Box::new);
     let condition = if_match(&context)?;
     let command = Command::SetCredentials { credentials, condition };
     to_response(&context.call(&device, command, AccessKind::Write).await?)
@@ -145,7 +145,11 @@ pub(super) async fn read_with_etag(
     }
 }
 
-fn read(context: &HttpRequestContext, body: CredentialsBody) -> Result<Option<DeviceCredentials>, HttpProblem> {
+async fn read(
+    context: &HttpRequestContext,
+    device: &DeviceKey,
+    body: CredentialsBody,
+) -> Result<Option<DeviceCredentials>, HttpProblem> {
     Ok(Some(match body {
         CredentialsBody::None {} => return Ok(None),
         CredentialsBody::Issued { certificates } => {
@@ -153,6 +157,14 @@ fn read(context: &HttpRequestContext, body: CredentialsBody) -> Result<Option<De
             issued(certificates)?.into()
         }
         CredentialsBody::Authority {} => DeviceCredentials::Authority,
+        CredentialsBody::Password {
+            password,
+            password_hash,
+        } => {
+            let current = read_unaudited(context, device).await?;
+            let given = (password.as_ref(), password_hash.as_deref());
+            crate::passwords::credentials(context, given, current.as_ref()).await?
+        }
         CredentialsBody::Keys {
             primary_key,
             secondary_key,
@@ -252,6 +264,10 @@ pub(super) fn to_body(credentials: Option<&DeviceCredentials>) -> CredentialsBod
                 .collect(),
         },
         Some(DeviceCredentials::Authority) => CredentialsBody::Authority {},
+        Some(DeviceCredentials::Password(_)) => CredentialsBody::Password {
+            password: None,
+            password_hash: None,
+        },
         Some(DeviceCredentials::Keys { primary, secondary }) => CredentialsBody::Keys {
             primary_key: text(primary),
             secondary_key: text(secondary),

@@ -2,7 +2,7 @@
 
 use actix_web::http::header::CACHE_CONTROL;
 use actix_web::HttpResponse;
-use actors::device::{CredentialsKind, DeviceCredentials, RegistrationStatus, TwinSection};
+use actors::device::{CredentialsKind, DeviceCredentials, PasswordHash, RegistrationStatus, TwinSection};
 use actors::expr::{Expr, ExprDialect};
 use actors::id::{DeviceId, DeviceKey};
 use actors::level::Level;
@@ -157,6 +157,9 @@ fn add_credentials(record: &mut DeviceRecord, credentials: Option<&DeviceCredent
         CredentialsBody::None {} => {}
         CredentialsBody::Issued { certificates } => record.certificates = Some(certificates),
         CredentialsBody::Authority {} => record.credentials = Some("authority".to_owned()),
+        CredentialsBody::Password { .. } => {
+            record.password_hash = crate::passwords::stored_hash(credentials).map(PasswordHash::to_text);
+        }
         CredentialsBody::Keys {
             primary_key,
             secondary_key,

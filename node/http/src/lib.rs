@@ -78,6 +78,7 @@ pub mod not_ready;
 mod oidc;
 mod openapi;
 mod parse_errors;
+mod passwords;
 mod policies;
 mod prefixed_stream;
 mod probes;

@@ -447,6 +447,7 @@ impl HttpProblem {
             | Refusal::TooManySubscriptions { .. }
             | Refusal::FilterInvalid { .. }
             | Refusal::NotProven
+            | Refusal::PasswordRequired(_)
             | Refusal::Edge { .. }
             | Refusal::NotGateway { .. } => Self::new(ProblemKind::Conflict, text),
             Refusal::CredentialsInvalid { .. } => {

@@ -191,6 +191,7 @@ pub fn puback(refusal: &Refusal) -> PublishAckReason {
         Refusal::NotRegistered
         | Refusal::Disabled
         | Refusal::NotProven
+        | Refusal::PasswordRequired(_)
         | Refusal::SectionForbidden { .. }
         | Refusal::Edge { .. }
         | Refusal::NotGateway { .. } => PublishAckReason::NotAuthorized,
@@ -242,7 +243,7 @@ pub fn twin_status(refusal: &Refusal) -> u16 {
         | Refusal::MessageNotFound
         | Refusal::AlarmNotFound { .. }
         | Refusal::NotificationNotFound => 404,
-        Refusal::NotProven => 401,
+        Refusal::NotProven | Refusal::PasswordRequired(_) => 401,
         Refusal::Disabled | Refusal::SectionForbidden { .. } | Refusal::Edge { .. } | Refusal::NotGateway { .. } => 403,
         Refusal::StaleVersion { .. } => 412,
         Refusal::SectionTooLarge { .. } | Refusal::TooManySubscriptions { .. } | Refusal::MessageTooLarge { .. } => 413,
@@ -362,9 +363,13 @@ impl ConnectRejection {
 /// Maps a failed `OpenSession` to a rejection, or to `None` if it should be retried.
 pub fn connect_rejection(error: &CallError) -> Option<ConnectRejection> {
     match error {
-        CallError::Refused(Refusal::NotRegistered | Refusal::Disabled | Refusal::NotProven | Refusal::Edge { .. }) => {
-            Some(ConnectRejection::NotAuthorised)
-        }
+        CallError::Refused(
+            Refusal::NotRegistered
+            | Refusal::Disabled
+            | Refusal::NotProven
+            | Refusal::PasswordRequired(_)
+            | Refusal::Edge { .. },
+        ) => Some(ConnectRejection::NotAuthorised),
         CallError::Refused(Refusal::IdReserved { .. }) => Some(ConnectRejection::BadClientId),
         CallError::Refused(Refusal::Quarantined) => Some(ConnectRejection::Quarantined),
         CallError::Refused(_) => Some(ConnectRejection::Unavailable),

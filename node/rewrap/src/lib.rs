@@ -101,8 +101,12 @@ impl<'a> KeyRewrap<'a> {
     }
 
     pub async fn finish_with_devices(mut self, devices: &[DeviceView]) -> Result<RewrapReport, RewrapError> {
-        let has_keys =
-            |view: &&DeviceView| matches!(view.credentials, CredentialsKind::Keys | CredentialsKind::Issued(_));
+        let has_keys = |view: &&DeviceView| {
+            matches!(
+                view.credentials,
+                CredentialsKind::Keys | CredentialsKind::Issued(_) | CredentialsKind::Password
+            )
+        };
         let outcomes: Vec<_> = stream::iter(devices.iter().filter(has_keys))
             .map(|view| self.device(view).map_ok(move |outcome| (view, outcome)))
             .buffer_unordered(CONCURRENCY)

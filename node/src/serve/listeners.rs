@@ -7,6 +7,7 @@ use actors::shell::LivePolicy;
 use cluster::Cluster;
 use node_auth::consumer_auth::ConsumerAuthenticator;
 use node_auth::identity::{Authenticator, HubHosts, SecurityMode};
+use node_auth::login::LoginGuard;
 use node_auth::provisioning::{ProvisioningScope, Registrar};
 use node_auth::proxy::TrustedProxies;
 use node_auth::tls::{DeviceTrustStore, ServerTls};
@@ -28,6 +29,7 @@ pub struct ListenerDependencies<'a> {
     pub registrar: Option<Arc<Registrar>>,
     pub authority: DeviceTrustStore,
     pub proxies: TrustedProxies,
+    pub logins: LoginGuard,
 }
 
 pub fn gateway_config(
@@ -76,6 +78,7 @@ pub fn gateway_config(
             mode: config.security.mode,
             hub: hub(config),
             authority: dependencies.authority,
+            logins: dependencies.logins,
         },
         registry,
         gates,
@@ -105,6 +108,14 @@ pub fn trusted_proxies(control: &Control) -> TrustedProxies {
     let reloaded = proxies.clone();
     control.on_reload(move |config| reloaded.set(config.proxy.clone()));
     proxies
+}
+
+/// Follows the reloads of `listen.plaintext_networks`.
+pub fn login_guard(control: &Control) -> LoginGuard {
+    let guard = LoginGuard::default();
+    let reloaded = guard.clone();
+    control.on_reload(move |config| reloaded.plaintext().set(config.listen.plaintext_networks.clone()));
+    guard
 }
 
 pub fn hub(config: &NodeConfig) -> HubHosts {

@@ -340,10 +340,12 @@ fn start_listeners(
     });
     let registrar = listeners::registrar(config, cluster, audit.clone());
     let edge_trust = super::edge_trust::start(control, cluster, (tls, &authority), (registrar.clone(), audit.clone()));
+    let logins = listeners::login_guard(control);
     let dependencies = ListenerDependencies {
         tls,
         registrar: Some(registrar.clone()),
         authority: authority.clone(),
+        logins: logins.clone(),
         proxies: listeners::trusted_proxies(control),
     };
     let authenticator = listeners::consumer_authenticator(control, cluster);
@@ -378,6 +380,7 @@ fn start_listeners(
         registrar: Some(registrar),
         starting,
         device_roots: authority,
+        logins,
         proxies: listeners::trusted_proxies(control),
         uploads: node_uploads::UploadStore::new(config, cluster),
         origin: backup::origin(config, cluster),

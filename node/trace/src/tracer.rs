@@ -140,6 +140,8 @@ pub struct CommandTimer {
 impl CommandTimer {
     pub fn finish(self, result: &CallResult) {
         let (kind, outcome) = match result {
+            // The command is repeated after the password has been verified.
+            Err(CallError::Refused(Refusal::PasswordRequired(_))) => return,
             Err(CallError::Refused(Refusal::NotProven)) => (
                 TraceEventKind::Refused,
                 "authentication failed: the credentials are missing, wrong or expired".to_owned(),

@@ -220,6 +220,7 @@ fn start_gateway(cluster: &Cluster, registry: Arc<Registry>) -> std::io::Result<
                 is_open: true,
             },
             authority: Default::default(),
+            logins: Default::default(),
         },
         registrar: None,
         images: None,

@@ -110,6 +110,9 @@ impl DecisionContext<'_> {
         };
         let registration = self.state.registration.as_ref();
         match registration.and_then(|registration| registration.credentials.as_deref()) {
+            Some(DeviceCredentials::Password(hash)) if !matches!(proof, AuthProof::VerifiedPassword(_)) => {
+                Err(Refusal::PasswordRequired(hash.clone()))
+            }
             Some(credentials) => {
                 self.unwrap_keys(credentials)?
                     .verify(proof, self.now, self.policy.token_tolerance_secs)

@@ -131,6 +131,9 @@ fn device_changes(before: &DeviceRegistration, after: Option<&DeviceRegistration
                 secondary: later_secondary,
             }),
         ) => still_valid([primary, secondary], [later_primary, later_secondary]),
+        (Some(DeviceCredentials::Password(hash)), Some(DeviceCredentials::Password(later))) => {
+            hash.digest() == later.digest()
+        }
         (before, after) => before == after,
     };
     let disabled = (is_enabled && after.status == RegistrationStatus::Disabled).then_some("disabled");

@@ -14,6 +14,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::tenant::{self, ClaimedTenant, RequestedHosts};
 use super::{azure, sas, AuthFailure, CertificateScope, Dialect, HubHosts};
+use crate::login::{LoginGuard, LoginOrigin};
 use crate::tls::{CertificateIdentity, CertificateInfo, DeviceTrustStore, ScopedIdentity};
 
 /// The security mode, which determines whether devices must authenticate.
@@ -33,6 +34,7 @@ pub struct Authenticator {
     pub hub: HubHosts,
     /// The CAs that issue device certificates.
     pub authority: DeviceTrustStore,
+    pub logins: LoginGuard,
 }
 
 /// The client certificate of a TLS connection. The handshake has verified possession of its key.
@@ -103,6 +105,15 @@ pub struct ConnectClaim<'a> {
     pub is_encrypted: bool,
 }
 
+impl ConnectClaim<'_> {
+    pub fn origin(&self) -> LoginOrigin {
+        LoginOrigin {
+            peer: self.peer,
+            is_encrypted: self.is_encrypted,
+        }
+    }
+}
+
 /// A claimed identity and its unverified credentials.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClaimedIdentity {
@@ -148,8 +159,7 @@ impl Authenticator {
     }
 
     pub fn identify(&self, claim: &ConnectClaim<'_>, tenants: &Tenants) -> Result<ClaimedIdentity, IdentityRejection> {
-        let loopback = claim.peer.is_local();
-        if self.mode == SecurityMode::Development && !loopback {
+        if self.mode == SecurityMode::Development && !claim.peer.is_local() {
             return Err(IdentityRejection::NotAuthorised(AuthFailure::RemoteClient));
         }
         let name = claim.username.and_then(|name| azure::parse(name, claim.client_id));
@@ -194,11 +204,12 @@ impl Authenticator {
         let issued = |certificate: &Certificate| {
             CertificateScope::of(tenant, tenants, edge_tenant).accepts(certificate, claim.client_id)
         };
+        let may_send_key = self.logins.plaintext().allows_secrets(claim.origin());
         let PresentedCredentials {
             proof,
             expires_at,
             policy,
-        } = presented_credentials(claim, &device, host, loopback, &issued)?;
+        } = presented_credentials(claim, &device, host, may_send_key, &issued)?;
         Ok(ClaimedIdentity {
             tenant,
             device,
@@ -233,7 +244,7 @@ fn presented_credentials(
     claim: &ConnectClaim<'_>,
     device: &DeviceId,
     host: Option<&str>,
-    loopback: bool,
+    may_send_key: bool,
     issued: &dyn Fn(&Certificate) -> bool,
 ) -> Result<PresentedCredentials, IdentityRejection> {
     let Some(password) = claim.password.filter(|password| !password.is_empty()) else {
@@ -265,8 +276,7 @@ fn presented_credentials(
             policy: token.policy,
         });
     }
-    // Raw keys are only accepted over TLS or loopback.
-    if !(claim.is_encrypted || loopback) {
+    if !may_send_key {
         return Err(IdentityRejection::NotAuthorised(AuthFailure::PlaintextKey));
     }
     let key = base64::engine::general_purpose::STANDARD.decode(text);
@@ -306,6 +316,7 @@ mod tests {
                 is_open: mode == SecurityMode::Development,
             },
             authority: DeviceTrustStore::default(),
+            logins: LoginGuard::default(),
         }
     }
 
@@ -330,7 +341,7 @@ mod tests {
                 AuthProof::Nothing => "nothing",
                 AuthProof::Signature { .. } if identity.policy.is_some() => "signature of a policy",
                 AuthProof::Signature { .. } => "signature",
-                AuthProof::Policy(_) | AuthProof::Login(_) => "unexpected proof",
+                AuthProof::Policy(_) | AuthProof::Login(_) | AuthProof::VerifiedPassword(_) => "unexpected proof",
                 AuthProof::Password(_) => "password",
                 AuthProof::Certificate { authorised: true, .. } => "authority",
                 AuthProof::Certificate { .. } => "certificate",

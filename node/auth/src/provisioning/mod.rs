@@ -727,7 +727,10 @@ fn certificate_credentials(
 fn is_renewal(presented: &DeviceCredentials, stored: &DeviceCredentials) -> bool {
     let authority = |credentials: &DeviceCredentials| match credentials {
         DeviceCredentials::Thumbprints { secondary, .. } => secondary.clone(),
-        DeviceCredentials::Keys { .. } | DeviceCredentials::Issued(_) | DeviceCredentials::Authority => None,
+        DeviceCredentials::Keys { .. }
+        | DeviceCredentials::Issued(_)
+        | DeviceCredentials::Authority
+        | DeviceCredentials::Password(_) => None,
     };
     authority(presented).is_some() && authority(presented) == authority(stored)
 }

@@ -411,6 +411,9 @@ metrics_table! {
         "Device traces that are running on this node.";
     DEVICE_TRACE_DROPPED Counter "holdfast_device_trace_dropped_total" [] "events"
         "Events that were dropped from the device traces that this node served.";
+    PASSWORD_LOGINS Counter "holdfast_password_logins_total" ["result"] "logins"
+        "Logins of devices and webhooks with a password: accepted, wrong, limited (after too many failures), plaintext \
+         (without TLS, from outside listen.plaintext_networks) or busy.";
     PROXY_HEADERS Counter "holdfast_proxy_headers_total" ["listener", "result"] "connections"
         "Connections from proxy.protocol_networks, by their PROXY header: proxied, local, invalid, closed or timeout.";
     TLS_HANDSHAKES Counter "holdfast_tls_handshakes_total" ["listener", "result"] "handshakes"

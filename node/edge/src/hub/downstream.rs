@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use actors::device::{DeviceState, KeyOwner, TwinSection};
+use actors::device::{DeviceCredentials, DeviceState, IssuedCredentials, KeyOwner, TwinSection};
 use actors::edge::{DeviceExtras, DeviceSnapshot, UpstreamMessage};
 use actors::id::{DeviceId, DeviceKey, ImageId, TenantId};
 use actors::ports::CallError;
@@ -89,7 +89,10 @@ impl EdgeHub {
         }
         let extras = Some(DeviceExtras::of(&state)).filter(|_| state.is_in_scope(&key.device, &edge.device));
         let needs_reported = is_whole && reported_revision != Some(state.reported_revision());
-        let result = self.snapshot(edge, (fetch, state), needs_reported).await?;
+        let mut result = self.snapshot(edge, (fetch, state), needs_reported).await?;
+        if let (FetchResult::Device(snapshot, _), false) = (&mut result, is_whole) {
+            withhold_password(snapshot);
+        }
         Ok((result, extras.unwrap_or_default()))
     }
 
@@ -300,5 +303,13 @@ impl EdgeHub {
             )));
         }
         Ok(self.cluster.image_store().read(id, offset, RESPONSE_BYTES).await?)
+    }
+}
+
+/// An edge of an older release cannot decode a password. It admits nobody as this device, and fetches it again.
+fn withhold_password(snapshot: &mut DeviceSnapshot) {
+    if let Some(credentials @ DeviceCredentials::Password(_)) = snapshot.credentials.as_deref_mut() {
+        *credentials = IssuedCredentials::default().into();
+        snapshot.digest = 0;
     }
 }

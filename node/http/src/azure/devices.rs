@@ -352,8 +352,10 @@ impl AzureDeviceBody {
                 let has_keys = provided(|pair| &pair.primary)
                     .or(provided(|pair| &pair.secondary))
                     .is_some();
-                if let (Some(issued @ DeviceCredentials::Issued(_)), false) = (current, has_keys) {
-                    return Ok(issued.clone());
+                if let (Some(kept @ (DeviceCredentials::Issued(_) | DeviceCredentials::Password(_))), false) =
+                    (current, has_keys)
+                {
+                    return Ok(kept.clone());
                 }
                 let one = |text: Option<String>, old: Option<&SecretKey>, field| match (text, old) {
                     (None, Some(old)) => Ok(old.clone()),
@@ -429,7 +431,8 @@ pub(super) fn last_activity(view: &DeviceView) -> String {
 
 pub(super) fn authentication_type(view: &DeviceView) -> &'static str {
     match view.credentials {
-        CredentialsKind::None => "none",
+        // IoT Hub has no passwords. An update with this type keeps the credentials.
+        CredentialsKind::None | CredentialsKind::Password => "none",
         CredentialsKind::Keys => "sas",
         CredentialsKind::Thumbprints => "selfSigned",
         CredentialsKind::Issued(_) | CredentialsKind::Authority => "certificateAuthority",
@@ -447,7 +450,9 @@ fn authentication_json(view: &DeviceView, credentials: Option<&DeviceCredentials
         Some(DeviceCredentials::Thumbprints { primary, secondary }) => {
             ([None, None], [print(primary), print(secondary)])
         }
-        Some(DeviceCredentials::Authority | DeviceCredentials::Issued(_)) | None => ([None, None], [None, None]),
+        Some(DeviceCredentials::Authority | DeviceCredentials::Issued(_) | DeviceCredentials::Password(_)) | None => {
+            ([None, None], [None, None])
+        }
     };
     json!({
         "type": authentication_type(view),

@@ -4,8 +4,12 @@ use actors::device::{DeviceCertificate, DeviceCredentials, IssuedCredentials, Se
 use node_api::device_imports::DeviceRecord;
 
 use super::invalid;
+use crate::context::HttpRequestContext;
 use crate::credentials::{issued, key, thumbprint};
+use crate::passwords;
 use crate::problem::HttpProblem;
+
+const ONE_KIND: &str = "a device has one kind of credentials: keys, a password, thumbprints or authority";
 
 /// What an update does with the certificates of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,11 +36,25 @@ pub fn certificate_update(current: Option<&DeviceCredentials>, imported: &[Devic
 }
 
 /// The credentials that the record asks for. `None` leaves them unchanged.
-pub fn of_record(
+pub async fn of_record(
+    context: &HttpRequestContext,
     record: &DeviceRecord,
     current: Option<&DeviceCredentials>,
     generate_keys: bool,
 ) -> Result<Option<Box<DeviceCredentials>>, HttpProblem> {
+    let given = (record.password.as_ref(), record.password_hash.as_deref());
+    if given != (None, None) || record.credentials.as_deref() == Some("password") {
+        let others = DeviceRecord {
+            credentials: record.credentials.clone().filter(|kind| kind != "password"),
+            password: None,
+            password_hash: None,
+            ..record.clone()
+        };
+        if others.has_credentials() {
+            return Err(invalid(ONE_KIND));
+        }
+        return Ok(Some(Box::new(passwords::credentials(context, given, current).await?)));
+    }
     let Some(certificates) = &record.certificates else {
         return without_certificates(record, current, generate_keys);
     };
@@ -90,12 +108,12 @@ fn without_certificates(
                 secondary: thumbprint(thumbprints.1, "secondary_thumbprint")?.or(secondary),
             }
         }
-        (None | Some("keys" | "thumbprints" | "authority"), ..) => {
+        (None | Some("keys" | "thumbprints" | "authority"), ..) => return Err(invalid(ONE_KIND)),
+        (Some(_), ..) => {
             return Err(invalid(
-                "a device has one kind of credentials: keys, thumbprints or authority",
+                "credentials must be keys, password, thumbprints, authority or empty",
             ))
         }
-        (Some(_), ..) => return Err(invalid("credentials must be keys, thumbprints, authority or empty")),
     };
     Ok(Some(Box::new(credentials)))
 }

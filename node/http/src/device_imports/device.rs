@@ -39,21 +39,22 @@ impl DeviceImporter<'_> {
         let writes = sections
             .into_iter()
             .filter_map(|(section, json)| Some(twin::write(section, WriteMode::Merge, json.as_deref()?)));
-        let new = NewDevice {
-            status: record.status.unwrap_or_default(),
-            gateway: gateway.transpose()?,
-            credentials: credentials::of_record(record, None, self.options.generate_keys)?,
-            writes: writes.collect(),
-        };
         if self.context.remaining().is_zero() {
             let detail = "the request's deadline passed before this device was imported; send it again";
             return Err(HttpProblem::new(ProblemKind::Overloaded, detail));
         }
+        let new = NewDevice {
+            status: record.status.unwrap_or_default(),
+            gateway: gateway.transpose()?,
+            credentials: self.new_credentials(&device, record).await?,
+            writes: writes.collect(),
+        };
         if record.must_exist && !is_registered(self.context, &device).await? {
             let detail = "the device is not registered, and its line only updates it";
             return Err(HttpProblem::new(ProblemKind::DeviceNotFound, detail));
         }
-        if !record.must_exist && self.create(&device, new.clone()).await? {
+        let may_be_new = !record.must_exist && (record.password.is_none() || new.credentials.is_some());
+        if may_be_new && self.create(&device, new.clone()).await? {
             return Ok((ImportOutcome::Created, self.ca_warning(record)));
         }
         match self.options.if_exists.or(record.if_exists).unwrap_or_default() {
@@ -64,6 +65,18 @@ impl DeviceImporter<'_> {
             )),
             IfExists::Update => self.update(&device, record, new).await,
         }
+    }
+
+    /// The credentials of a new device. A password is hashed only if the device may be new.
+    async fn new_credentials(
+        &self,
+        device: &DeviceKey,
+        record: &DeviceRecord,
+    ) -> Result<Option<Box<DeviceCredentials>>, HttpProblem> {
+        if record.password.is_some() && is_registered(self.context, device).await? {
+            return Ok(None);
+        }
+        credentials::of_record(self.context, record, None, self.options.generate_keys).await
     }
 
     /// Returns `false` if the device is already registered.
@@ -91,7 +104,8 @@ impl DeviceImporter<'_> {
         } else {
             (None, 0)
         };
-        let mut credentials = credentials::of_record(record, current.as_ref(), generate_keys)?
+        let mut credentials = credentials::of_record(self.context, record, current.as_ref(), generate_keys)
+            .await?
             .filter(|new| Some(&**new) != current.as_ref());
         if let Some(credentials) = &credentials {
             let checked = credentials.check();

@@ -262,6 +262,12 @@ fn credentials_body(
                 .collect(),
         },
         DeviceCredentials::Authority => CredentialsBody::Authority {},
+        DeviceCredentials::Password(secret) => CredentialsBody::Password {
+            password: None,
+            password_hash: actors::device::PasswordHash::from_secret(&secret)
+                .ok()
+                .map(|hash| hash.to_text()),
+        },
     })
 }
 

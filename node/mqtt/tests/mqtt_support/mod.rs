@@ -78,6 +78,7 @@ pub fn with_images<F: Future<Output = ()>>(
                     ..HubHosts::default()
                 },
                 authority: Default::default(),
+                logins: Default::default(),
             },
             registry,
             gates: ShardLimiters::new(16),
