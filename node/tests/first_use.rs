@@ -146,7 +146,7 @@ fn dev_explains_what_it_rejects() {
         (0, connect(4, "a\x1b b"), "(bad_client_id)"),
         (0, hello.to_vec(), "(tls_on_plain_port)"),
         (0, post.to_vec(), "(http_on_mqtt_port)"),
-        (0, publish("b", 2, "devices/b/telemetry"), "(qos2)"),
+        (0, publish("b", 2, "devices/b/telemetry/"), "(stream_name)"),
         (
             0,
             publish("c", 1, "devices/b/telemetry"),

@@ -91,7 +91,7 @@ def protocols(cluster: Stamp, _: Stamp) -> None:
     ]:
         assert mqtt(3).connect("lamp", password, user) == 5
         trace.expect("refused", reason, node=3)
-    mqtt(1).exchange(0x10, b"\0\6MQIsdp\3\2\0\0" + string("lamp"))
+    mqtt(1).exchange(0x10, b"\0\6MQIsdp\2\2\0\0" + string("lamp"))
     trace.expect("refused", "unsupported_protocol")
 
     browser = RawMqtt(dial(nodes[2]["ws"])).upgrade()

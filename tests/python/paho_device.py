@@ -243,8 +243,7 @@ def reasons():
         reason = Device(name, mqtt.MQTTv5).connect()
         assert reason.value == code, (name, reason)
         assert Device(name, mqtt.MQTTv311).connect().value == 0x85, name  # paho's translation of 2
-    # MQTT 3.1 is not supported: return code 1, which paho maps to an MQTT 5 reason code.
-    assert Device("old", mqtt.MQTTv31).connect().value == 0x84
+    assert Device("old", mqtt.MQTTv31).connect().value == 0
     status, answer = http("PUT", "/api/v1/devices/banned", {"status": "disabled"})
     assert status in (200, 201), answer
     assert Device("banned", mqtt.MQTTv5).connect().value == 0x87

@@ -152,7 +152,21 @@ fn properties_of_mqtt_5_are_kept_and_a_message_id_is_stored_once() {
     assert_eq!(items[0]["message_id"], "m-1");
 }
 
-/// Other devices' topics and QoS 2 are rejected with MQTT reason codes.
+#[test]
+fn qos2_and_nested_topics_work_in_every_version() {
+    let cluster = DevCluster::shared(3);
+    for version in ["mqttv31", "mqttv311", "mqttv5"] {
+        let id = format!("once-{version}");
+        let topic = format!("devices/{id}/telemetry//tele/Küche 1/$SENSOR");
+        let output = publish(cluster.node(1).mqtt, version, &id, &topic, &["-q", "2", "-m", "1"]);
+        let (_, printed) = exit_and_output(&output);
+        let items = cluster.http(1).telemetry(&id);
+        assert_eq!(items.len(), 1, "{version}: {printed}");
+        assert_eq!(items[0]["stream"], "/tele/Küche 1/$SENSOR");
+    }
+}
+
+/// Other devices' topics are rejected with MQTT reason codes.
 #[test]
 fn violations_are_rejected_with_mqtt_codes() {
     let cluster = DevCluster::shared(3);
@@ -167,18 +181,6 @@ fn violations_are_rejected_with_mqtt_codes() {
     ));
     assert!(printed.contains("Not authorized"), "{printed}");
     cluster.http(1).get("/api/v1/devices/other").problem(404);
-    let qos2 = publish(
-        node,
-        "mqttv5",
-        "mole-5",
-        "devices/mole-5/telemetry",
-        &["-q", "2", "-m", "x"],
-    );
-    let (_, printed) = exit_and_output(&qos2);
-    assert!(
-        cluster.http(1).telemetry("mole-5").is_empty(),
-        "QoS 2 is not offered: {printed}"
-    );
     for (version, denied) in [("mqttv311", "128"), ("mqttv5", "135")] {
         for filter in ["devices/other/#", "#", "+/mole/telemetry", "devices/+/twin/desired"] {
             let id = format!("mole-{version}");

@@ -134,7 +134,7 @@ fn violations_end_the_connection_with_their_reason() {
         ("UNSUBACK from a client", packet(0xb0, &[0, 1, 0, 0]), 0x82),
         ("PINGRESP from a client", packet(0xd0, &[]), 0x82),
         ("packet type 0", packet(0x00, &[]), 0x81),
-        ("QoS 2", packet(0x34, &qos2), 0x9b),
+        ("PUBREC from a client", packet(0x50, &[0, 1]), 0x82),
         ("QoS 3", packet(0x36, &qos2), 0x81),
         ("topic alias", packet(0x32, &alias), 0x94),
         (
@@ -192,7 +192,7 @@ fn violations_close_a_311_connection() {
             "invalid UTF-8",
             publish(4, b"devices/\xc0\x80/telemetry", 1, false, b""),
         ),
-        ("QoS 2", packet(0x34, &[text(&topic), vec![0, 1]].concat())),
+        ("QoS 3", packet(0x36, &[text(&topic), vec![0, 1]].concat())),
         ("too large", vec![0x32, 0xff, 0xff, 0xff, 0x7f]),
     ] {
         let mut raw = fixture.connected(4, "violation3");

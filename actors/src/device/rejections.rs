@@ -24,8 +24,8 @@ pub struct RejectedMessage {
     pub reason: String,
     /// The rule or limit that the message violated.
     pub detail: String,
-    /// Whether it was sent with QoS 1.
-    pub acknowledged: bool,
+    /// Was a `bool`, with the same encoding. 2 requires [`crate::level::Level::EXACTLY_ONCE`].
+    pub qos: u8,
     /// The size of the full payload.
     pub payload_bytes: u64,
     #[serde(with = "serde_bytes")]
@@ -33,11 +33,11 @@ pub struct RejectedMessage {
 }
 
 impl RejectedMessage {
-    /// Creates a record without a reason; see [`Self::with_reason`].
+    /// Creates a record without a reason; see [`Self::with_reason`]. An `acknowledged` message has QoS 1.
     pub fn new(topic: &str, payload: &[u8], acknowledged: bool) -> Self {
         Self {
             topic: truncated(topic),
-            acknowledged,
+            qos: u8::from(acknowledged),
             payload_bytes: payload.len() as u64,
             payload_start: payload[..payload.len().min(REJECTED_BYTES_MAX)].to_vec(),
             ..Self::default()
@@ -95,7 +95,8 @@ impl RejectionEvent {
         let limited = newest.map(|(at, message)| {
             let limited = RejectedMessage {
                 payload_bytes: message.payload_bytes,
-                ..RejectedMessage::new(&message.topic, &message.payload_start, message.acknowledged)
+                qos: message.qos.min(2),
+                ..RejectedMessage::new(&message.topic, &message.payload_start, false)
             };
             (now.min(*at), limited.with_reason(&message.reason, &message.detail))
         });

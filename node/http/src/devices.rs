@@ -62,6 +62,7 @@ fn connection_state(view: &DeviceView) -> ConnectionState {
 
 fn protocol_name(level: u8) -> String {
     match level {
+        3 => "mqtt-3.1".into(),
         4 => "mqtt-3.1.1".into(),
         5 => "mqtt-5.0".into(),
         other => format!("mqtt-level-{other}"),

@@ -13,12 +13,8 @@ use super::context::{unexpected_reply, HttpRequestContext};
 use super::problem::{AccessKind, HttpProblem, ProblemKind};
 
 fn rejected_item(number: u64, (at, message): (Timestamp, RejectedMessage)) -> RejectedMessageItem {
-    // The stored record has no QoS, and every publish with QoS 2 is rejected for that reason.
-    let qos = if message.reason == "qos2" {
-        2
-    } else {
-        u8::from(message.acknowledged)
-    };
+    // Below feature level 3, a record cannot store QoS 2.
+    let qos = if message.reason == "qos2" { 2 } else { message.qos };
     RejectedMessageItem {
         number,
         at: rfc3339::text(at),

@@ -173,6 +173,7 @@ impl CommittedEvent<'_> {
                 generation: Some(opened.generation),
                 node: Some(opened.gateway.node),
                 protocol: Some(match opened.protocol {
+                    3 => "mqtt-3.1",
                     5 => "mqtt-5.0",
                     _ => "mqtt-3.1.1",
                 }),

@@ -111,7 +111,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         bytes: usize,
         command: impl FnOnce(Fence) -> Command,
     ) {
-        let now = self.now;
+        let (now, wrap) = (self.now, self.exactly_once(&device, &after));
+        let command = |fence| wrap(fence, command(fence));
         let Some(child) = device else {
             return self.inflight.push(after, digest, bytes, now, command);
         };
@@ -149,14 +150,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         }
     }
 
-    fn children(&mut self) -> &mut GatewayChildren {
+    pub(super) fn children(&mut self) -> &mut GatewayChildren {
         self.children.get_or_insert_with(|| {
             let open = OpenSession {
                 gateway: self.shared.devices.gateway(),
                 clean_start: self.is_fresh,
                 expiry_secs: self.expiry_secs,
                 keep_alive_secs: self.keep_alive_secs,
-                protocol: if self.protocol.is_v5() { 5 } else { 4 },
+                protocol: self.protocol.level(),
                 will: None,
                 via: Some(self.key.device.clone()),
                 proof: AuthProof::Nothing,

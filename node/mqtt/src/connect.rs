@@ -1,6 +1,6 @@
 //! Reads the first packet, with a small buffer and a deadline.
 //!
-//! It converts CONNECT of either protocol version to one type. `handshake` decides whether to accept it.
+//! It converts CONNECT of any protocol version to one type. `handshake` decides whether to accept it.
 
 use std::future::poll_fn;
 use std::num::NonZeroU16;
@@ -8,7 +8,6 @@ use std::num::NonZeroU16;
 use bytes::BytesMut;
 use bytestring::ByteString;
 use node_base::client_address::ClientAddress;
-use rmqtt_codec::types::QoS;
 use rmqtt_codec::{v3, v5};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::codec::Decoder;
@@ -19,7 +18,7 @@ use super::reasons::ConnectRejection;
 use super::shared::GatewayContext;
 use super::socket::{PacketFrame, Socket};
 
-/// The contents of a CONNECT of either protocol version.
+/// The contents of a CONNECT of any protocol version.
 pub(super) struct MqttConnectRequest {
     pub(super) client_id: ByteString,
     pub(super) clean_start: bool,
@@ -36,8 +35,8 @@ pub(super) struct MqttConnectRequest {
     pub(super) wants_problem_info: bool,
 }
 
+/// A will is stored once, whatever its QoS.
 pub(super) struct WillRequest {
-    pub(super) qos: QoS,
     pub(super) topic: ByteString,
     pub(super) payload: bytes::Bytes,
     pub(super) delay_secs: u32,
@@ -86,7 +85,7 @@ where
         _ => {}
     }
     if let Err(error) = &result {
-        super::trace::rejections::unreadable_connect(error, socket, peer);
+        super::trace::rejections::unreadable_connect(shared, error, socket, peer);
     }
     result
 }
@@ -121,8 +120,10 @@ fn check_first_packet(input: &[u8], bytes_max: u32) -> Option<Result<u8, Connect
             _ => ConnectReadError::Silent("packet_too_large"),
         }));
     }
+    // The length of the name tells "MQIsdp" from "MQTT".
+    let is_supported = |level: u8| matches!((body.get(1), level & !BRIDGE), (Some(6), 3) | (Some(4), 4 | 5));
     match level {
-        Some(Ok(level)) if matches!(level & !BRIDGE, 4 | 5) => complete.then_some(Ok(level & !BRIDGE)),
+        Some(Ok(level)) if is_supported(level) => complete.then_some(Ok(level & !BRIDGE)),
         Some(Ok(level)) => Some(Err(ConnectReadError::WithConnack(
             level,
             ConnectRejection::UnsupportedProtocol,
@@ -157,13 +158,15 @@ fn decode(
 ) -> Result<(MqttProtocol, MqttConnectRequest), ConnectReadError> {
     let limits = &shared.limits;
     let malformed = |_| ConnectReadError::WithConnack(level, ConnectRejection::Malformed);
-    // Fixed header, "MQTT", level, flags.
-    let (header, flags) = match super::socket::front(input) {
-        PacketFrame::Packet { header, .. } => (header, input.get(header + 7).copied().unwrap_or(0)),
-        _ => (0, 0),
+    let header = match super::socket::front(input) {
+        PacketFrame::Packet { header, .. } => header,
+        _ => 0,
     };
+    // Fixed header, "MQIsdp" or "MQTT" with its length, level, flags.
+    let level_at = header + if level == 3 { 8 } else { 6 };
+    let flags = input.get(level_at + 1).copied().unwrap_or(0);
     // The codec does not support the bridge flag.
-    if let Some(level_byte) = input.get_mut(header + 6) {
+    if let Some(level_byte) = input.get_mut(level_at) {
         *level_byte = level;
     }
     if peek::has_will_flags_without_will(flags) || level == 5 && peek::is_padded(input, header) {
@@ -193,7 +196,7 @@ fn decode(
     })?;
     match decoded {
         Some((v3::Packet::Connect(connect), _)) if flags & 0xc0 != 0x40 => {
-            Ok((MqttProtocol::V3(codec), request3(*connect)))
+            Ok((MqttProtocol::V3(codec, level), request3(*connect)))
         }
         _ => Err(ConnectReadError::WithConnack(level, ConnectRejection::Malformed)),
     }
@@ -209,8 +212,6 @@ fn request3(connect: v3::Connect) -> MqttConnectRequest {
         username: connect.username,
         password: connect.password,
         will: connect.last_will.map(|will| WillRequest {
-            // Wills become telemetry regardless of QoS, and 3.1.1 has no way to report a downgrade.
-            qos: will.qos.less_value(QoS::AtLeastOnce),
             topic: will.topic,
             payload: will.message,
             delay_secs: 0,
@@ -236,7 +237,6 @@ fn request5(connect: v5::Connect) -> MqttConnectRequest {
         user_properties: connect.user_properties.len()
             + connect.last_will.as_ref().map_or(0, |will| will.user_properties.len()),
         will: connect.last_will.map(|will| WillRequest {
-            qos: will.qos,
             topic: will.topic,
             payload: will.message,
             delay_secs: will.will_delay_interval_sec.unwrap_or(0),

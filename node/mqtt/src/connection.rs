@@ -23,9 +23,10 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use super::alias::TopicAliases;
 use super::cadence::{SendCadence, DEVICE_PAUSE_MIN, GATEWAY_PAUSE_MIN};
 use super::children::GatewayChildren;
-use super::denial::Denial;
+use super::denial::{excerpt, Denial, VIOLATION};
 use super::desired::DesiredVersionTracker;
 use super::downlink::{match_subscriptions, DownlinkQueue};
+use super::exactly_once::Qos2Exchanges;
 use super::handshake::AdmittedDevice;
 use super::inflight::{InFlightQueue, RetryDelayRange};
 use super::input_queue::InputQueue;
@@ -65,6 +66,7 @@ pub struct MqttConnection<S> {
     pub(super) dialect: Dialect,
     pub(super) socket: Socket<S>,
     pub(super) inflight: InFlightQueue,
+    pub(super) qos2: Qos2Exchanges,
     pub(super) cadence: SendCadence,
     pub(super) downlinks: DownlinkQueue,
     pub(super) methods: ConnectionMethodCalls,
@@ -128,6 +130,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
             methods: ConnectionMethodCalls::default(),
             messages: MessageDeliveryState::new(admitted.messages),
             pending_chunks: 0,
+            qos2: Qos2Exchanges::default(),
             cadence: SendCadence::new(now),
             inflight: InFlightQueue::new(admitted.generation, pause),
             session: SessionGuard::new(&shared, &admitted.key, admitted.generation, admitted.mailbox),
@@ -217,7 +220,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         self.socket.release_input_buffer();
         let withheld = self.withheld.as_ref().map_or(0, |withheld| withheld.bytes());
         let buffered = self.socket.buffered() + self.input.bytes() + withheld + self.downlinks.queued_bytes();
-        if !self.session.buffered.set(buffered) {
+        if !self.session.buffered.set(buffered + self.qos2.bytes()) {
             return Err(DisconnectCause::BuffersFull);
         }
         match &self.ending {
@@ -474,6 +477,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
                 }
                 Ok(())
             }
+            ClientPacket::PubRel { packet_id } if self.accepts_qos2() => {
+                self.on_release(packet_id);
+                Ok(())
+            }
             ClientPacket::Subscribe(subscribe) => self.on_subscribe(subscribe),
             ClientPacket::Unsubscribe { packet_id, filters } => {
                 self.on_unsubscribe(packet_id, filters);
@@ -485,7 +492,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
             }
             ClientPacket::Disconnect { with_will, expiry_secs } => self.on_disconnect(with_will, expiry_secs),
             ClientPacket::Connect => Err(self.protocol_violation(ProtocolViolation::SecondConnect)),
-            ClientPacket::Unexpected => Err(self.protocol_violation(ProtocolViolation::UnexpectedPacket)),
+            ClientPacket::Unexpected | ClientPacket::PubRel { .. } => {
+                Err(self.protocol_violation(ProtocolViolation::UnexpectedPacket))
+            }
         }
     }
 
@@ -510,6 +519,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
     /// `topic` is that of the offending packet.
     pub(super) fn protocol_violation_on(&self, violation: ProtocolViolation, topic: &str) -> DisconnectCause {
         self.report_rejection(RejectedOperation::Session, violation.label(), topic);
+        self.audit_rejection(VIOLATION, violation.label(), topic);
         metrics::violation(violation.label());
         tracing::debug!(device = %self.key, reason = violation.label(), "MQTT protocol violation by the client");
         DisconnectCause::ProtocolViolation(violation)
@@ -535,12 +545,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         // Logged with quoting, because the topic is untrusted input.
         let shown: String = topic.chars().take(256).collect();
         tracing::info!(device = %self.key, why = reason, topic = ?shown, "{operation} permanently rejected");
+        self.audit_rejection(operation, reason, topic);
+    }
+
+    fn audit_rejection(&self, operation: &'static str, reason: &'static str, topic: &str) {
         let device = self.key.device.as_str();
         let denial = Denial {
             actor: format!("device:{device}"),
             operation,
             device,
-            after: json!({ "refused": reason.replace('_', "-"), "topic": topic }),
+            after: json!({ "refused": reason.replace('_', "-"), "topic": excerpt(topic) }),
         };
         denial.record(&self.shared, self.key.tenant, self.peer.ip());
     }

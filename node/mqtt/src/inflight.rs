@@ -40,7 +40,11 @@ pub enum CompletionAction {
     Recorded(Box<rejections::RecordedRejection>),
     /// A QoS 0 publish.
     Nothing,
+    /// Becomes a PUBREC for a QoS 2 publish.
     PubAck {
+        packet_id: NonZeroU16,
+    },
+    PubComp {
         packet_id: NonZeroU16,
     },
     SubAck {
@@ -68,9 +72,10 @@ pub enum CompletionAction {
 }
 
 impl CompletionAction {
-    fn publish_id(&self) -> Option<NonZeroU16> {
+    /// The packet ID that the client must not use for a publish until this entry is finished.
+    pub fn publish_id(&self) -> Option<NonZeroU16> {
         match self {
-            CompletionAction::PubAck { packet_id } => Some(*packet_id),
+            CompletionAction::PubAck { packet_id } | CompletionAction::PubComp { packet_id } => Some(*packet_id),
             CompletionAction::Sampled(sampled) => sampled.0.publish_id(),
             CompletionAction::Recorded(recorded) => recorded.after.publish_id(),
             CompletionAction::TwinReported { packet_id, .. } | CompletionAction::TwinRead { packet_id, .. } => {
@@ -208,7 +213,7 @@ impl InFlightQueue {
         self.entries.is_empty()
     }
 
-    /// QoS 1 publishes without PUBACK.
+    /// Publishes and releases that are not acknowledged yet.
     pub fn unacknowledged(&self) -> usize {
         self.unacknowledged
     }
@@ -282,7 +287,7 @@ impl InFlightQueue {
             .iter()
             .filter(|entry| {
                 matches!(
-                    (&entry.command, &entry.after),
+                    (entry.command.as_ref().map(Command::without_audit), &entry.after),
                     (Some(Command::RecordTelemetry { .. }), _) | (None, CompletionAction::Sampled(_))
                 )
             })

@@ -18,6 +18,7 @@ mod connection;
 mod denial;
 mod desired;
 mod downlink;
+mod exactly_once;
 mod handoff;
 mod handshake;
 mod inflight;

@@ -19,7 +19,7 @@ use node_base::observe::mqtt::{
 struct PerMessageMetrics {
     admission_seconds: Histogram,
     ack_seconds: Histogram,
-    publishes: [Counter; 2],
+    publishes: [Counter; 3],
     publish_bytes: Counter,
     succeeded: Counter,
     acknowledged: Counter,
@@ -28,7 +28,7 @@ struct PerMessageMetrics {
 static PER_MESSAGE: LazyLock<PerMessageMetrics> = LazyLock::new(|| PerMessageMetrics {
     admission_seconds: histogram!("holdfast_stage_seconds", "stage" => "admission"),
     ack_seconds: histogram!(ACK_SECONDS),
-    publishes: ["0", "1"].map(|qos| counter!(PUBLISHES, "qos" => qos)),
+    publishes: ["0", "1", "2"].map(|qos| counter!(PUBLISHES, "qos" => qos)),
     publish_bytes: counter!(PUBLISH_BYTES),
     succeeded: counter!(PUBACKS, "reason" => SUCCESS),
     acknowledged: counter!(INGEST_MESSAGES, "outcome" => ACKNOWLEDGED),
@@ -89,8 +89,8 @@ pub(super) fn violation(reason: &'static str) {
     counter!(VIOLATIONS, "reason" => reason).increment(1);
 }
 
-pub(super) fn publish(at_least_once: bool, bytes: usize) {
-    PER_MESSAGE.publishes[usize::from(at_least_once)].increment(1);
+pub(super) fn publish(qos: usize, bytes: usize) {
+    PER_MESSAGE.publishes[qos].increment(1);
     PER_MESSAGE.publish_bytes.increment(bytes as u64);
 }
 

@@ -55,6 +55,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         let Some(oversized) = parsed else {
             return Ok(false);
         };
+        if oversized.publish.qos == QoS::ExactlyOnce && !self.accepts_qos2() {
+            return Err(self.protocol_violation(ProtocolViolation::PacketTooLarge));
+        }
         self.oversized = Some(Box::new(oversized));
         self.drop_oversized();
         Ok(true)
@@ -80,7 +83,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
                     payload_start: oversized.payload_start,
                     ..sample(publish).with_reason(reason, &self.explain(reason))
                 };
-                self.reject(publish, (PublishAckReason::QuotaExceeded, reason), message);
+                if self.start_exchange(publish) {
+                    self.reject(publish, (PublishAckReason::QuotaExceeded, reason), message);
+                }
             }
         }
     }
@@ -91,6 +96,7 @@ fn head(first: u8, body: &[u8], has_properties: bool) -> Result<Option<(Publish,
     let qos = match first >> 1 & 3 {
         0 => QoS::AtMostOnce,
         1 => QoS::AtLeastOnce,
+        2 => QoS::ExactlyOnce,
         _ => return Err(ProtocolViolation::PacketTooLarge),
     };
     let [high, low, rest @ ..] = body else {
@@ -102,10 +108,10 @@ fn head(first: u8, body: &[u8], has_properties: bool) -> Result<Option<(Publish,
     };
     let topic = std::str::from_utf8(topic).map_err(|_| ProtocolViolation::Malformed)?;
     let packet_id = match qos {
-        QoS::AtLeastOnce => {
+        QoS::AtLeastOnce | QoS::ExactlyOnce => {
             Some(NonZeroU16::new(u16::from_be_bytes([id[0], id[1]])).ok_or(ProtocolViolation::Malformed)?)
         }
-        _ => None,
+        QoS::AtMostOnce => None,
     };
     let mut offset = 2 + length + if packet_id.is_some() { 2 } else { 0 };
     if has_properties {

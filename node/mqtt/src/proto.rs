@@ -1,5 +1,5 @@
-//! One interface for MQTT 3.1.1 and 5.0: decodes packets to [`ClientPacket`] and has one method for each outgoing
-//! packet.
+//! One interface for MQTT 3.1, 3.1.1 and 5.0: decodes packets to [`ClientPacket`] and has one method for each
+//! outgoing packet.
 //!
 //! It decodes complete packets only; the socket checks the length first. Strings with U+0000 are rejected here because
 //! the codec accepts them.
@@ -25,6 +25,9 @@ pub enum ClientPacket {
         /// Always true in 3.1.1.
         accepted: bool,
     },
+    PubRel {
+        packet_id: NonZeroU16,
+    },
     Subscribe(SubscribePacket),
     Unsubscribe {
         packet_id: NonZeroU16,
@@ -36,7 +39,7 @@ pub enum ClientPacket {
         expiry_secs: Option<u32>,
     },
     Connect,
-    /// A packet that only servers send, or one for QoS 2 or enhanced authentication.
+    /// A packet that only servers send, a PUBREC, a PUBCOMP, or one for enhanced authentication.
     Unexpected,
 }
 
@@ -61,7 +64,8 @@ pub struct OutgoingPublish {
 
 #[derive(Debug)]
 pub enum MqttProtocol {
-    V3(v3::Codec),
+    /// With the protocol level: 3 for MQTT 3.1, and 4 for 3.1.1.
+    V3(v3::Codec, u8),
     V5(v5::Codec),
 }
 
@@ -70,11 +74,18 @@ impl MqttProtocol {
         matches!(self, MqttProtocol::V5(_))
     }
 
+    pub fn level(&self) -> u8 {
+        match self {
+            MqttProtocol::V3(_, level) => *level,
+            MqttProtocol::V5(_) => 5,
+        }
+    }
+
     pub fn name(&self) -> &'static str {
-        if self.is_v5() {
-            "5"
-        } else {
-            "3.1.1"
+        match self.level() {
+            3 => "3.1",
+            4 => "3.1.1",
+            _ => "5",
         }
     }
 
@@ -84,6 +95,10 @@ impl MqttProtocol {
     /// The client violated the protocol, so the connection must close.
     pub fn decode(&mut self, input: &mut BytesMut) -> Result<ClientPacket, ProtocolViolation> {
         self.check_empty(input)?;
+        // MQTT 3.1 also sets the DUP flag when it resends PUBREL, SUBSCRIBE or UNSUBSCRIBE.
+        if let (3, Some(first @ (0x6a | 0x8a | 0xaa))) = (self.level(), input.first().copied()) {
+            input[0] = first & !0x08;
+        }
         if let (MqttProtocol::V5(_), PacketFrame::Packet { header, .. }) = (&*self, front(input)) {
             if peek::is_padded(input, header) {
                 return Err(ProtocolViolation::Malformed);
@@ -97,7 +112,7 @@ impl MqttProtocol {
             }
         }
         match self {
-            MqttProtocol::V3(codec) => {
+            MqttProtocol::V3(codec, _) => {
                 let (packet, _) = codec.decode(input)?.ok_or(ProtocolViolation::Malformed)?;
                 from_v3(packet)
             }
@@ -117,9 +132,11 @@ impl MqttProtocol {
         }
     }
 
-    pub fn connack(&mut self, out: &mut BytesMut, v3: v3::ConnectAck, v5: impl FnOnce() -> v5::ConnectAck) {
+    pub fn connack(&mut self, out: &mut BytesMut, mut v3: v3::ConnectAck, v5: impl FnOnce() -> v5::ConnectAck) {
+        // The flag is reserved in MQTT 3.1.
+        v3.session_present &= self.level() > 3;
         match self {
-            MqttProtocol::V3(codec) => put(codec, v3::Packet::ConnectAck(v3), out),
+            MqttProtocol::V3(codec, _) => put(codec, v3::Packet::ConnectAck(v3), out),
             MqttProtocol::V5(codec) => put5(codec, v5::Packet::ConnectAck(Box::new(v5())), out),
         };
     }
@@ -134,7 +151,7 @@ impl MqttProtocol {
         properties: v5::UserProperties,
     ) -> bool {
         match self {
-            MqttProtocol::V3(codec) => put(codec, v3::Packet::PublishAck { packet_id }, out),
+            MqttProtocol::V3(codec, _) => put(codec, v3::Packet::PublishAck { packet_id }, out),
             MqttProtocol::V5(codec) => {
                 let ack = v5::PublishAck {
                     packet_id,
@@ -147,9 +164,32 @@ impl MqttProtocol {
         }
     }
 
+    pub fn pubrec(
+        &mut self,
+        out: &mut BytesMut,
+        packet_id: NonZeroU16,
+        reason: v5::PublishAckReason,
+        properties: v5::UserProperties,
+    ) -> bool {
+        const PUBREC: u8 = 0x50;
+        // It differs from a PUBACK only in its type.
+        let start = out.len();
+        let fits = self.puback(out, packet_id, reason, properties);
+        if fits {
+            out[start] = PUBREC;
+        }
+        fits
+    }
+
+    /// Its short form means success in all versions. It is smaller than the CONNACK, so it fits any client.
+    pub fn pubcomp(&mut self, out: &mut BytesMut, packet_id: NonZeroU16) {
+        let [high, low] = packet_id.get().to_be_bytes();
+        out.extend_from_slice(&[0x70, 2, high, low]);
+    }
+
     pub fn suback(&mut self, out: &mut BytesMut, packet_id: NonZeroU16, status: Vec<v5::SubscribeAckReason>) -> bool {
         match self {
-            MqttProtocol::V3(codec) => {
+            MqttProtocol::V3(codec, _) => {
                 let status = status.into_iter().map(suback3).collect();
                 put(codec, v3::Packet::SubscribeAck { packet_id, status }, out)
             }
@@ -172,7 +212,7 @@ impl MqttProtocol {
         status: Vec<v5::UnsubscribeAckReason>,
     ) -> bool {
         match self {
-            MqttProtocol::V3(codec) => put(codec, v3::Packet::UnsubscribeAck { packet_id }, out),
+            MqttProtocol::V3(codec, _) => put(codec, v3::Packet::UnsubscribeAck { packet_id }, out),
             MqttProtocol::V5(codec) => {
                 let ack = v5::UnsubscribeAck {
                     packet_id,
@@ -208,7 +248,7 @@ impl MqttProtocol {
     /// Like [`Self::publish`], for a prebuilt packet.
     pub fn publish_packet(&mut self, out: &mut BytesMut, publish: Box<Publish>) -> bool {
         match self {
-            MqttProtocol::V3(codec) => put(codec, v3::Packet::Publish(publish), out),
+            MqttProtocol::V3(codec, _) => put(codec, v3::Packet::Publish(publish), out),
             MqttProtocol::V5(codec) => put5(codec, v5::Packet::Publish(publish), out),
         }
     }
@@ -290,6 +330,7 @@ fn from_v3(packet: v3::Packet) -> Result<ClientPacket, ProtocolViolation> {
             packet_id,
             filters: topic_filters,
         },
+        v3::Packet::PublishRelease { packet_id } => ClientPacket::PubRel { packet_id },
         v3::Packet::PingRequest => ClientPacket::Ping,
         v3::Packet::Disconnect => ClientPacket::Disconnect {
             with_will: false,
@@ -323,6 +364,9 @@ fn from_v5(packet: v5::Packet) -> Result<ClientPacket, ProtocolViolation> {
         v5::Packet::Unsubscribe(unsubscribe) => ClientPacket::Unsubscribe {
             packet_id: unsubscribe.packet_id,
             filters: unsubscribe.topic_filters,
+        },
+        v5::Packet::PublishRelease(release) => ClientPacket::PubRel {
+            packet_id: release.packet_id,
         },
         v5::Packet::PingRequest => ClientPacket::Ping,
         v5::Packet::Disconnect(disconnect) => ClientPacket::Disconnect {

@@ -36,7 +36,7 @@ const MESSAGE_ID: [&str; 2] = ["message-id", "$.mid"];
 
 impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
     pub(super) fn on_publish(&mut self, publish: Box<Publish>) -> Result<(), DisconnectCause> {
-        if publish.qos == QoS::ExactlyOnce {
+        if publish.qos == QoS::ExactlyOnce && !self.accepts_qos2() {
             self.reject_qos2(&publish);
             return Ok(());
         }
@@ -47,6 +47,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
                 self.hold(ClientPacket::Publish(publish));
                 return Ok(());
             }
+        }
+        if !self.start_exchange(&publish) {
+            return Ok(());
         }
         let properties = publish.properties.as_ref().map_or(0, |p| p.user_properties.len());
         if properties > self.shared.limits.user_properties_max {
@@ -62,6 +65,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
             Err(error) => {
                 let (reason, label) = match error {
                     TopicError::Foreign => (PublishAckReason::NotAuthorized, FOREIGN),
+                    TopicError::Invalid if publish.topic.contains("/telemetry/") => {
+                        (PublishAckReason::TopicNameInvalid, "stream_name")
+                    }
                     _ => (PublishAckReason::TopicNameInvalid, "unknown_topic"),
                 };
                 self.refuse(&publish, reason, label);
@@ -130,6 +136,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         let Some(telemetry) = telemetry(target, content_type, user, &publish.payload) else {
             return self.refuse(&publish, PublishAckReason::TopicNameInvalid, "unknown_topic");
         };
+        if !self.accepts_stream(&telemetry.stream) {
+            return self.refuse(&publish, PublishAckReason::TopicNameInvalid, "nested_stream");
+        }
         if let Err(refusal) = check_telemetry(&telemetry) {
             let label = "telemetry_invalid";
             let message = sample(&publish).with_reason(label, &refusal.to_string());
@@ -182,7 +191,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         };
         if admission == CommandAdmission::Admitted {
             self.slot.meter().take(billable_messages(payload), self.now);
-            metrics::publish(!at_most_once, payload);
+            metrics::publish(publish.qos as usize, payload);
             return Some((publish, bytes));
         }
         self.trace_throttled(&publish, "overload", may_be_lost);
@@ -277,6 +286,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
             // Occurs only in children's channels.
             CompletionAction::ForChild { .. } => Ok(()),
             CompletionAction::PubAck { packet_id } => self.acknowledge(packet_id, &outcome),
+            CompletionAction::PubComp { packet_id } => {
+                self.on_released(packet_id, outcome);
+                Ok(())
+            }
             CompletionAction::SubAck {
                 packet_id,
                 status,
@@ -318,8 +331,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         }
         let receipt = receipt_of(outcome).filter(|_| self.wants_receipts);
         let properties = receipt.map(receipt_property).unwrap_or_default();
-        let out = &mut self.socket.output;
-        let fits = self.client_disconnected || self.protocol.puback(out, packet_id, reason, properties);
+        let fits = self.client_disconnected || self.write_acknowledgement(packet_id, reason, properties);
         self.ensure_fits(fits)
     }
 }
@@ -418,6 +430,9 @@ pub(super) fn digest(publish: &Publish) -> u64 {
     };
     field(publish.topic.as_bytes());
     field(&publish.payload);
+    if publish.qos == QoS::ExactlyOnce {
+        field(&[2]);
+    }
     if let Some(properties) = &publish.properties {
         field(properties.content_type.as_deref().unwrap_or("").as_bytes());
         for (name, value) in &properties.user_properties {

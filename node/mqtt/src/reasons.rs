@@ -15,7 +15,7 @@ pub enum ProtocolViolation {
     Malformed,
     Protocol,
     SecondConnect,
-    /// A packet that only servers send, or one of the QoS 2 exchange.
+    /// A packet that only servers send, or a response to a QoS 2 publish, which no client receives.
     UnexpectedPacket,
     /// The packet is too large, or its response would exceed the client's maximum packet size.
     PacketTooLarge,
@@ -290,7 +290,6 @@ pub enum ConnectRejection {
     WillTopic,
     /// The will's properties or size are not valid for telemetry.
     WillInvalid,
-    WillQos,
     TooManyProperties,
     /// The device's state is corrupt.
     Quarantined,
@@ -334,7 +333,6 @@ impl ConnectRejection {
             ConnectRejection::BadAuthMethod => Connack5::BadAuthenticationMethod,
             ConnectRejection::WillTopic => Connack5::TopicNameInvalid,
             ConnectRejection::WillInvalid => Connack5::PayloadFormatInvalid,
-            ConnectRejection::WillQos => Connack5::QosNotSupported,
             ConnectRejection::TooManyProperties => Connack5::ImplementationSpecificError,
         }
     }
@@ -353,7 +351,6 @@ impl ConnectRejection {
             ConnectRejection::BadAuthMethod => "bad_auth_method",
             ConnectRejection::WillTopic => "will_topic",
             ConnectRejection::WillInvalid => "will_invalid",
-            ConnectRejection::WillQos => "will_qos",
             ConnectRejection::TooManyProperties => "too_many_properties",
             ConnectRejection::Quarantined => "quarantined",
         }
@@ -371,6 +368,7 @@ pub fn connect_rejection(error: &CallError) -> Option<ConnectRejection> {
             | Refusal::Edge { .. },
         ) => Some(ConnectRejection::NotAuthorised),
         CallError::Refused(Refusal::IdReserved { .. }) => Some(ConnectRejection::BadClientId),
+        CallError::Refused(Refusal::TelemetryInvalid { .. }) => Some(ConnectRejection::WillInvalid),
         CallError::Refused(Refusal::Quarantined) => Some(ConnectRejection::Quarantined),
         CallError::Refused(_) => Some(ConnectRejection::Unavailable),
         // Safe even if the first attempt committed: the retry finds its session by the CONNECT's id.

@@ -37,6 +37,7 @@ const PACKET_BYTES_MAX: u32 = 16 * 1024;
 /// The connection of a DPS client.
 pub struct DpsConnection {
     pub protocol: MqttProtocol,
+    shared: Arc<GatewayContext>,
     registrar: Arc<Registrar>,
     /// `None` if the credentials are invalid; requests then receive a DPS error response.
     registrant: Option<Registrant>,
@@ -64,7 +65,7 @@ impl DpsConnection {
     /// Returns the protocol for sending the rejection if provisioning is disabled, or the scope or client id does not
     /// match.
     pub(super) fn new(
-        shared: &GatewayContext,
+        shared: &Arc<GatewayContext>,
         protocol: MqttProtocol,
         request: &MqttConnectRequest,
         (peer, chain): (ClientAddress, &[CertificateDer<'static>]),
@@ -85,6 +86,7 @@ impl DpsConnection {
             claim: (scope.tenant, id.to_owned(), peer),
             registrant: Registrant::new(scope, id, token, chain)
                 .map(|it| it.origin(Some(peer.socket()), "DPS over MQTT")),
+            shared: shared.clone(),
             registrar: registrar.clone(),
             is_subscribed: false,
         })
@@ -115,7 +117,10 @@ impl DpsConnection {
     }
 
     fn report_rejection(&self, operation: RejectedOperation, reason: &'static str, topic: &str) {
-        let (_, id, peer) = &self.claim;
+        let (tenant, id, peer) = &self.claim;
+        if operation == RejectedOperation::Session {
+            crate::denial::record_violation(&self.shared, (*tenant, id.as_str(), peer.ip()), reason);
+        }
         let rejected = || ClientRejection::new(operation, reason).client(id).subject(topic);
         report(|| rejected().over("provisioning", peer.socket()));
     }
@@ -162,7 +167,7 @@ impl DpsConnection {
             }
             Ok(ClientPacket::PubAck { .. }) => true,
             Ok(ClientPacket::Disconnect { .. }) => false,
-            Ok(ClientPacket::Connect | ClientPacket::Unexpected) => {
+            Ok(ClientPacket::Connect | ClientPacket::Unexpected | ClientPacket::PubRel { .. }) => {
                 self.report_rejection(RejectedOperation::Session, "unexpected_packet", "");
                 false
             }

@@ -16,6 +16,7 @@ use super::reasons::ProtocolViolation;
 /// With this many entries in flight, a rejected QoS 0 publish is counted but not recorded, so that it displaces no
 /// valid one.
 const QOS0_RECORDS_IN_FLIGHT_MAX: usize = 32;
+const NEEDS_LEVEL: &str = "needs feature level 3; upgrade all nodes, and run `holdfast cluster upgrade --finish`";
 
 impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
     /// Rejects a publish permanently. MQTT 3.1.1 gets a normal PUBACK: it has no negative one, and an unacknowledged
@@ -56,14 +57,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         }
     }
 
-    /// Closes the connection, but only after the record of the publish is committed and all earlier packets are
-    /// answered. Later packets are not processed.
+    /// Below [`Level::EXACTLY_ONCE`]: closes the connection, but only after the record of the publish is committed and
+    /// all earlier packets are answered. Later packets are not processed.
     pub(super) fn reject_qos2(&mut self, publish: &Publish) {
         let violation = ProtocolViolation::Qos2;
         self.ending = Some(self.protocol_violation_on(violation, &publish.topic));
         self.discard_input();
         let message = RejectedMessage::new(&publish.topic, &publish.payload, false)
-            .with_reason(violation.label(), "QoS 2 is not supported; publish with QoS 1");
+            .with_reason(violation.label(), &format!("QoS 2 {NEEDS_LEVEL}"));
         let after = self.recording(CompletionAction::Nothing, message);
         let outcome = InFlightOutcome::Local(PublishAckReason::UnspecifiedError);
         self.inflight.push_local(after, outcome, self.now);
@@ -72,7 +73,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
     /// Records a message that this node has rejected before `after` is answered. The record is a write, so it counts
     /// towards the tenant's message rate.
     pub(super) fn recording(&mut self, after: CompletionAction, message: RejectedMessage) -> CompletionAction {
-        let is_crowded = !message.acknowledged && self.inflight.len() >= QOS0_RECORDS_IN_FLIGHT_MAX;
+        let is_crowded = message.qos == 0 && self.inflight.len() >= QOS0_RECORDS_IN_FLIGHT_MAX;
         if is_crowded || !self.records_rejections() {
             return after;
         }
@@ -87,6 +88,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         } else {
             after
         }
+    }
+
+    pub(super) fn accepts_qos2(&self) -> bool {
+        self.shared.devices.level() >= Level::EXACTLY_ONCE
+    }
+
+    /// A leader of the previous version would refuse the stream without a record.
+    pub(super) fn accepts_stream(&self, stream: &str) -> bool {
+        stream.is_empty() || self.shared.devices.level() >= Level::NESTED_STREAMS || topic::is_flat_stream(stream)
     }
 
     fn records_rejections(&self) -> bool {
@@ -106,6 +116,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
             "response_topic" | "foreign_response_topic" => "the Response Topic is not a valid topic of this device; \
                  use one under devices/<id>/ with this device's id"
                 .into(),
+            "stream_name" => format!(
+                "a stream name must have 1 to {} bytes, without control characters",
+                topic::STREAM_LEN_MAX
+            ),
+            "nested_stream" => format!("this stream name {NEEDS_LEVEL}"),
             "packet_too_large" => format!("a packet may have at most {} bytes", limits.packet_bytes_max),
             "too_many_properties" => format!("at most {} user properties are allowed", limits.user_properties_max),
             "too_many_children" => format!(
@@ -118,5 +133,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
 }
 
 pub(super) fn sample(publish: &Publish) -> RejectedMessage {
-    RejectedMessage::new(&publish.topic, &publish.payload, publish.packet_id.is_some())
+    RejectedMessage {
+        qos: publish.qos as u8,
+        ..RejectedMessage::new(&publish.topic, &publish.payload, false)
+    }
 }

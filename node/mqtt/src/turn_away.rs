@@ -8,6 +8,7 @@ use node_auth::identity::ConnectClaim;
 use node_base::client_address::ClientAddress;
 
 use super::connect::MqttConnectRequest;
+use super::denial::record_unserved_connect;
 use super::handoff::forward_to_pipe;
 use super::reasons::ConnectRejection;
 use super::shared::GatewayContext;
@@ -30,6 +31,13 @@ impl RejectionSlot {
         peer: SocketAddr,
         needs_handshake: bool,
     ) -> Option<Self> {
+        if !cluster::slo::is_probe_source(peer) {
+            let reason = match rejection {
+                ConnectRejection::Busy => "too_many_connections",
+                other => other.label(),
+            };
+            record_unserved_connect(shared, cluster::audit::CLUSTER, reason);
+        }
         if (needs_handshake && shared.devices.ingest_slos().is_none()) || !shared.rejecting.try_acquire(1) {
             count(shared, None, peer);
             return None;

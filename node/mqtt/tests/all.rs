@@ -3,6 +3,7 @@
 mod mqtt_support;
 
 mod mqtt_bad_input;
+mod mqtt_exactly_once;
 mod mqtt_faults;
 mod mqtt_gateway;
 mod mqtt_identity;

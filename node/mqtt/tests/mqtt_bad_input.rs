@@ -34,13 +34,13 @@ fn bad_first_packets() {
         ),
         ("another protocol", b"\x10\x10\0\x04MQTS\x04\x02\0\x3c\0\x04lamp", b""),
         (
-            "3.1",
-            b"\x10\x12\0\x06MQIsdp\x03\x02\0\x3c\0\x04lamp",
+            "the name of 3.1 with the level of 3.1.1",
+            b"\x10\x12\0\x06MQIsdp\x04\x02\0\x3c\0\x04lamp",
             b"\x20\x02\0\x01",
         ),
         (
-            "3.1 of a bridge",
-            b"\x10\x12\0\x06MQIsdp\x83\x02\0\x3c\0\x04lamp",
+            "the name of 3.1.1 with the level of 3.1",
+            b"\x10\x10\0\x04MQTT\x83\x02\0\x3c\0\x04lamp",
             b"\x20\x02\0\x01",
         ),
         (
@@ -167,12 +167,6 @@ fn violations_end_the_connection() {
         v5::Codec::default().encode(packet, &mut bytes).unwrap();
         bytes.to_vec()
     };
-    let qos2 = {
-        let mut packet = publish(1, topic, "x");
-        packet.qos = QoS::ExactlyOnce;
-        packet.properties = Some(v5::PublishProperties::default());
-        encode(v5::Packet::Publish(packet))
-    };
     let rows: Vec<(&str, Vec<u8>, DisconnectReasonCode, &str)> = vec![
         (
             "a second CONNECT",
@@ -205,8 +199,8 @@ fn violations_end_the_connection() {
             "unexpected_packet",
         ),
         (
-            "PUBREL",
-            b"\x62\x02\0\x01".to_vec(),
+            "PUBREC",
+            b"\x50\x02\0\x01".to_vec(),
             DisconnectReasonCode::ProtocolError,
             "unexpected_packet",
         ),
@@ -246,7 +240,6 @@ fn violations_end_the_connection() {
             DisconnectReasonCode::MalformedPacket,
             "malformed",
         ),
-        ("QoS 2", qos2, DisconnectReasonCode::QosNotSupported, "qos2"),
         (
             "an endless length",
             b"\x30\xff\xff\xff\xff".to_vec(),
@@ -342,7 +335,6 @@ fn violations_end_the_connection() {
 #[test]
 fn violations_close_311() {
     let rows: &[(&str, &[u8])] = &[
-        ("QoS 2", b"\x34\x08\0\x03a/b\0\x01x"),
         ("QoS 3", b"\x36\x08\0\x03a/b\0\x01x"),
         ("packet id 0", b"\x32\x08\0\x03a/b\0\0x"),
         ("a wildcard", b"\x30\x06\0\x03a/#x"),

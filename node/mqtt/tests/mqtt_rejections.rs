@@ -41,7 +41,7 @@ fn rejections_record_topic_reason_and_payload() {
                 assert_eq!(last.topic, topic.replace("ID", id));
                 assert_eq!(last.payload_bytes, body.len() as u64, "{id}");
                 assert_eq!(last.payload_start, &body.as_bytes()[..body.len().min(256)], "{id}");
-                assert!(last.acknowledged && !last.detail.is_empty());
+                assert!(last.qos == 1 && !last.detail.is_empty());
             }
         }
         old.publish(0, "home/cellar", "4").await;
@@ -64,8 +64,9 @@ fn the_puback_waits_for_the_commit_of_the_record() {
 }
 
 #[test]
-fn qos2_is_recorded_before_the_connection_closes() {
+fn below_level_3_qos2_is_recorded_before_the_connection_closes() {
     with_gateway(MqttLimits::default(), |bench| async move {
+        bench.fake.set_level(Level(2));
         let mut lamp = Client3::connected(&bench, "lamp").await;
         let publish = |first: u8, packet_id: u8, body: u8| {
             [

@@ -100,7 +100,7 @@ fn connack_announces_the_limits() {
         })
         .await;
         assert_eq!(ack.receive_max.get(), 32);
-        assert_eq!(ack.max_qos, QoS::AtLeastOnce);
+        assert_eq!(ack.max_qos, QoS::ExactlyOnce);
         assert!(!ack.retain_available);
         assert!(!ack.shared_subscription_available);
         assert!(ack.subscription_identifiers_available);

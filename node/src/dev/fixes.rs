@@ -57,7 +57,7 @@ static FIXES: &[RejectionFix] = &[
         "send CONNECT immediately after connecting"),
     // CONNECT.
     fix(&["unsupported_protocol"], "the MQTT protocol version is not supported",
-        "use MQTT 3.1.1 or 5 (mosquitto: -V 311 or -V 5)"),
+        "use MQTT 3.1, 3.1.1 or 5 (mosquitto: -V 311 or -V 5)"),
     fix(&["no_client_id"], "the client has neither a client id, which names a device, nor a valid API token",
         "set a client id (mosquitto: -i lamp-1); to read the messages of all devices, pass any user name and the \
          current token as password (-u app -P \"{read_token}\")"),
@@ -67,7 +67,6 @@ static FIXES: &[RejectionFix] = &[
     fix(&["will_topic"], "the topic of the will is not a telemetry topic of this device",
         "set the will topic to devices/{id}/telemetry/status, or remove the will"),
     fix(&["will_invalid"], "the will is not valid telemetry", "shorten its payload and its properties"),
-    fix(&["will_qos"], "the will has QoS 2, which is not supported", "use QoS 0 or 1 for the will"),
     fix(&["quarantined"], "the stored state of the device is corrupt",
         "use another device id, and see `holdfast status {dir}`"),
     // Authentication.
@@ -119,7 +118,9 @@ static FIXES: &[RejectionFix] = &[
         "connect with the topic's device id as the client id (mosquitto: -i {topic_id}), or use topics under \
          devices/{id}/; a gateway's children must be registered with --gateway {id}; \
          `holdfast device rejected {device}` lists the rejected messages"),
-    fix(&["qos2"], "QoS 2 is not supported", "publish with QoS 1 (mosquitto: -q 1)"),
+    fix(&["qos2"], "QoS 2 is only for the messages of devices, from feature level 3",
+        "publish with QoS 1 (mosquitto: -q 1)"),
+    fix(&["stream_name", "nested_stream"], "the stream in the topic is invalid{detail}", "use a shorter topic"),
     fix(&["topic_name"], "the topic of a message is empty or contains a wildcard", "publish to devices/{id}/telemetry"),
     fix(&["topic_alias"], "the topic alias is unknown or above the maximum in the CONNACK", "send the full topic"),
     fix(&["application_publish"], "a client with an API token can only subscribe",

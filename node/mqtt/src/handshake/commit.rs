@@ -60,7 +60,7 @@ impl ConnectAttempt<'_> {
             clean_start: self.request.clean_start,
             expiry_secs: requested_expiry(identity.dialect, self.request.expiry_secs),
             keep_alive_secs: self.request.keep_alive_secs,
-            protocol: if self.protocol.is_v5() { 5 } else { 4 },
+            protocol: self.protocol.level(),
             will,
             via: None,
             proof: policy_key.map_or_else(|| identity.proof.clone(), |by| AuthProof::Policy(by.key)),

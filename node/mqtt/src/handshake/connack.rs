@@ -3,6 +3,7 @@
 use std::num::NonZeroU16;
 use std::time::Duration;
 
+use actors::level::Level;
 use actors::wire::topic;
 use bytes::BytesMut;
 use bytestring::ByteString;
@@ -28,7 +29,7 @@ pub(super) fn reject(cause: ConnectReadError, out: &mut BytesMut) {
             let mut protocol = if (5..0x80).contains(&level) {
                 MqttProtocol::V5(v5::Codec::default())
             } else {
-                MqttProtocol::V3(v3::Codec::default())
+                MqttProtocol::V3(v3::Codec::default(), 4)
             };
             write_rejection(&mut protocol, rejection, out);
         }
@@ -89,7 +90,11 @@ pub(super) fn accept(
         reason_code: v5::ConnectAckReason::Success,
         session_expiry_interval_secs: (opened.expiry_secs != request.expiry_secs).then_some(opened.expiry_secs),
         receive_max: NonZeroU16::new(limits.receive_maximum).unwrap_or(NonZeroU16::MIN),
-        max_qos: QoS::AtLeastOnce,
+        max_qos: if shared.devices.level() >= Level::EXACTLY_ONCE {
+            QoS::ExactlyOnce
+        } else {
+            QoS::AtLeastOnce
+        },
         max_packet_size: Some(packet_size_max(limits.packet_bytes_max)),
         topic_alias_max: limits.topic_alias_max,
         retain_available: false,

@@ -8,6 +8,7 @@ mod commit;
 mod connack;
 mod identify;
 mod open_session;
+mod refusals;
 mod will;
 
 use std::sync::Arc;
@@ -120,7 +121,10 @@ async fn respond(
 ) -> Option<AdmittedClient> {
     if registrant::is_dps_request(&request) {
         let chain = socket.stream().certificates().to_vec();
-        return register(shared, protocol, &request, (peer, &chain), &mut socket.output, tracer);
+        let registered = register(shared, protocol, &request, (peer, &chain), &mut socket.output, tracer);
+        return registered
+            .inspect_err(|rejection| refusals::record(shared, (socket.stream(), peer), &request, *rejection))
+            .ok();
     }
     if let Some(authenticator) = readers::authenticator(shared, &request) {
         let from = (peer.socket(), &mut socket.output);
@@ -128,6 +132,9 @@ async fn respond(
             Ok(reading) => Some(AdmittedClient::Application(Box::new(reading))),
             Err((mut protocol, rejection)) => {
                 metrics::connect(protocol.name(), rejection.label());
+                if rejection != ConnectRejection::NotAuthorised {
+                    refusals::record(shared, (socket.stream(), peer), &request, rejection);
+                }
                 let reason = match rejection {
                     ConnectRejection::NotAuthorised => "application_not_authorised",
                     other => other.label(),
@@ -156,6 +163,9 @@ async fn respond(
         }
         Err(ConnectDenial { entry, detail, server }) => {
             metrics::connect(protocol.name(), entry.label());
+            if detail.is_none() {
+                refusals::record(shared, (socket.stream(), peer), &request, entry);
+            }
             if entry.is_server_failure() {
                 turn_away::count_device(shared, &request, socket.stream(), peer);
             }
@@ -179,13 +189,13 @@ async fn respond(
 
 /// Admits a client that wants to register. Its registration request is authorized later.
 fn register(
-    shared: &GatewayContext,
+    shared: &Arc<GatewayContext>,
     protocol: MqttProtocol,
     request: &MqttConnectRequest,
     from: (ClientAddress, &[CertificateDer<'static>]),
     out: &mut BytesMut,
     tracer: Option<&DeviceTracer>,
-) -> Option<AdmittedClient> {
+) -> Result<AdmittedClient, ConnectRejection> {
     let mut registration = match shared.stopping() {
         Some(_) => Err((protocol, ConnectRejection::Draining)),
         None if !shared.devices.caught_up() => Err((protocol, ConnectRejection::Unavailable)),
@@ -222,7 +232,7 @@ fn register(
         }
     }
     registration
-        .ok()
+        .map_err(|(_, rejection)| rejection)
         .map(|registration| AdmittedClient::Registration(Box::new(registration)))
 }
 

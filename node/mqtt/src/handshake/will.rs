@@ -3,7 +3,6 @@
 use actors::device::{check_telemetry, Will};
 use actors::wire::topic;
 use node_auth::identity::ClaimedIdentity;
-use rmqtt_codec::types::QoS;
 
 use super::attempt::ConnectAttempt;
 use crate::connect::WillRequest;
@@ -18,9 +17,6 @@ impl ConnectAttempt<'_> {
 }
 
 fn will_of(identity: &ClaimedIdentity, will: &WillRequest) -> Result<Will, ConnectRejection> {
-    if will.qos == QoS::ExactlyOnce {
-        return Err(ConnectRejection::WillQos);
-    }
     let target = identity.dialect.parse_publish(&identity.device, &will.topic);
     let target = target.map_err(|_| ConnectRejection::WillTopic)?;
     let telemetry = crate::publish::telemetry(target, will.content_type.as_ref(), &will.properties, &will.payload);

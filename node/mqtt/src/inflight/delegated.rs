@@ -3,7 +3,7 @@
 
 use std::time::Instant;
 
-use actors::device::{Command, Fence, WriteOrigin};
+use actors::device::{Command, ExactlyOnceStep, Fence, WriteOrigin};
 
 use super::{CompletionAction, InFlightEntry, InFlightOutcome, InFlightQueue, InFlightState};
 
@@ -97,6 +97,16 @@ fn set_fence(new: Fence, was_sent: bool, command: &mut Command) {
                 if let Some(delivery) = delivery {
                     delivery.dup |= was_sent;
                 }
+            }
+        }
+        Command::ExactlyOnce(request) => {
+            request.fence = new;
+            if let ExactlyOnceStep::Publish {
+                may_be_stored, command, ..
+            } = &mut request.step
+            {
+                *may_be_stored |= was_sent;
+                set_fence(new, was_sent, command);
             }
         }
         _ => {}

@@ -45,7 +45,7 @@ fn seeds() -> Vec<Vec<u8>> {
 /// Decodes as a connection does: complete packets only.
 fn feed(bytes: &[u8]) {
     let protocols = [
-        MqttProtocol::V3(v3::Codec::new(256 * 1024)),
+        MqttProtocol::V3(v3::Codec::new(256 * 1024), 4),
         MqttProtocol::V5(v5::Codec::new(256 * 1024, 0)),
     ];
     for mut protocol in protocols {

@@ -40,6 +40,7 @@ pub(crate) fn received(packet: &ClientPacket, id: &str) -> String {
             let filters: Vec<_> = filters.iter().map(|filter| redact::topic(filter, id)).collect();
             format!("UNSUBSCRIBE id={packet_id} {}", filters.join(", "))
         }
+        ClientPacket::PubRel { packet_id } => format!("PUBREL id={packet_id}"),
         ClientPacket::Ping => "PINGREQ".to_owned(),
         ClientPacket::Disconnect { .. } => "DISCONNECT".to_owned(),
         ClientPacket::Connect => "CONNECT".to_owned(),
@@ -71,6 +72,8 @@ fn sent_v3(packet: v3::Packet, id: &str) -> Option<String> {
         v3::Packet::ConnectAck(ack) => format!("CONNACK {:?} session_present={}", ack.return_code, ack.session_present),
         v3::Packet::Publish(packet) => publish_in_full(&packet, id),
         v3::Packet::PublishAck { packet_id } => format!("PUBACK id={packet_id}"),
+        v3::Packet::PublishReceived { packet_id } => format!("PUBREC id={packet_id}"),
+        v3::Packet::PublishComplete { packet_id } => format!("PUBCOMP id={packet_id}"),
         v3::Packet::SubscribeAck { packet_id, status } => format!("SUBACK id={packet_id} {status:?}"),
         v3::Packet::UnsubscribeAck { packet_id } => format!("UNSUBACK id={packet_id}"),
         v3::Packet::PingResponse => "PINGRESP".to_owned(),
@@ -83,6 +86,8 @@ fn sent_v5(packet: v5::Packet, id: &str) -> Option<String> {
         v5::Packet::ConnectAck(ack) => format!("CONNACK {:?} session_present={}", ack.reason_code, ack.session_present),
         v5::Packet::Publish(packet) => publish_in_full(&packet, id),
         v5::Packet::PublishAck(ack) => format!("PUBACK id={} {:?}", ack.packet_id, ack.reason_code),
+        v5::Packet::PublishReceived(ack) => format!("PUBREC id={} {:?}", ack.packet_id, ack.reason_code),
+        v5::Packet::PublishComplete(ack) => format!("PUBCOMP id={}", ack.packet_id),
         v5::Packet::SubscribeAck(ack) => format!("SUBACK id={} {:?}", ack.packet_id, ack.status),
         v5::Packet::UnsubscribeAck(ack) => format!("UNSUBACK id={} {:?}", ack.packet_id, ack.status),
         v5::Packet::PingResponse => "PINGRESP".to_owned(),

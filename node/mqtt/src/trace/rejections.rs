@@ -8,6 +8,7 @@ use node_trace::rejections::{report, ClientProtocol, ClientRejection, RejectedOp
 
 use crate::connect::{ConnectReadError, MqttConnectRequest};
 use crate::connection::MqttConnection;
+use crate::denial::RefusedConnect;
 use crate::publish::{refusal_label, FOREIGN};
 use crate::reasons::{ConnectRejection, DisconnectCause};
 use crate::shared::GatewayContext;
@@ -16,25 +17,43 @@ use crate::stream::ClientStream;
 
 const FOREIGN_FILTER: &str = "foreign_filter";
 
-/// Reports a first packet that is no valid CONNECT. A client that closes without sending one was not rejected.
-pub(crate) fn unreadable_connect<S>(error: &ConnectReadError, socket: &Socket<S>, peer: ClientAddress) {
+/// Reports and audits a first packet that is no valid CONNECT. A client that closes without sending one was not
+/// rejected.
+pub(crate) fn unreadable_connect<S>(
+    shared: &GatewayContext,
+    error: &ConnectReadError,
+    socket: &Socket<S>,
+    peer: ClientAddress,
+) {
     let input = &socket.input[..];
     let protocol = ClientProtocol::detect(input);
+    let client_id = super::connect::client_id(input).unwrap_or_default();
+    let audit = |reason| {
+        let refused = RefusedConnect {
+            reason,
+            client_id,
+            will_topic: None,
+        };
+        refused.record(shared, cluster::audit::CLUSTER, peer.ip());
+    };
     let reason = match error {
         ConnectReadError::Silent("closed_before_connect") => return,
         ConnectReadError::Silent(_) if protocol == Some(ClientProtocol::Http) => "http_on_mqtt_port",
         ConnectReadError::Silent(_) if protocol.is_some_and(|it| it != ClientProtocol::Mqtt) => {
-            return report(|| ClientRejection::wrong_protocol(input).over(socket.trace.protocol(), peer.socket()));
+            let rejection = ClientRejection::wrong_protocol(input);
+            audit(rejection.reason);
+            return report(|| rejection.over(socket.trace.protocol(), peer.socket()));
         }
         ConnectReadError::Silent(reason) => *reason,
         // The codec rejects only an empty id.
         ConnectReadError::WithConnack(_, ConnectRejection::BadClientId) => "no_client_id",
         ConnectReadError::WithConnack(_, rejection) => rejection.label(),
     };
+    audit(reason);
     report(|| {
         ClientRejection::connection(reason)
             .over(socket.trace.protocol(), peer.socket())
-            .client(super::connect::client_id(input).unwrap_or_default())
+            .client(client_id)
     });
 }
 

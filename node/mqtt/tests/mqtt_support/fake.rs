@@ -281,6 +281,7 @@ impl FakeDevices {
             Command::Subscribe { .. }
             | Command::Unsubscribe { .. }
             | Command::Rejections(_)
+            | Command::ExactlyOnce(_)
             | Command::RecordTelemetry {
                 origin: WriteOrigin::Session { .. },
                 ..

@@ -147,6 +147,14 @@ impl MqttFeedReader {
             session.reading.report_rejection(RejectedOperation::Session, reason, "");
         }
         let peer = session.reading.peer;
+        if let DisconnectCause::ProtocolViolation(violation) = &end {
+            let client = (
+                session.reading.principal.tenant,
+                &*session.reading.client_id,
+                peer.ip().to_canonical(),
+            );
+            crate::denial::record_violation(shared, client, violation.label());
+        }
         tracing::debug!(%peer, client = session.reading.client_id, reason = end.label(), "application disconnected");
         if let Some(code) = end.code() {
             session
@@ -281,7 +289,7 @@ impl SubscriberSession<'_> {
                 });
             }
             ClientPacket::Connect => return Err(DisconnectCause::ProtocolViolation(ProtocolViolation::SecondConnect)),
-            ClientPacket::Unexpected => {
+            ClientPacket::Unexpected | ClientPacket::PubRel { .. } => {
                 return Err(DisconnectCause::ProtocolViolation(ProtocolViolation::UnexpectedPacket))
             }
         };
