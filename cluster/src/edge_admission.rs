@@ -294,10 +294,12 @@ impl EdgeAdmission {
             Command::RecordBatch { telemetry, .. } => of_messages(telemetry),
             Command::UpdateTwin { .. } => shortage(Some(EdgeQueue::State)),
             // Many devices do not retry after "not authorized".
-            Command::OpenSession(_) if heads.contact_at.is_none() || self.is_initializing.load(Relaxed) => {
-                return Some("the edge has not fetched its devices yet")
+            command if command.open_session().is_some() => {
+                if heads.contact_at.is_none() || self.is_initializing.load(Relaxed) {
+                    return Some("the edge has not fetched its devices yet");
+                }
+                None
             }
-            Command::OpenSession(_) => None,
             _ => return None,
         };
         self.has_expired().then_some(OFFLINE_TOO_LONG).or(reason)

@@ -100,6 +100,8 @@ pub enum CommandResponse {
     },
     /// The packet ID of a PUBREL must be released by this child. Requires [`crate::level::Level::EXACTLY_ONCE`].
     Delegated(DeviceId),
+    /// The device was authenticated, and no session was opened. Requires [`crate::level::Level::PROFILES`].
+    Profile(Option<Box<super::SessionProfile>>),
 }
 
 /// A device's queued messages and dead letters, without payloads.
@@ -231,7 +233,12 @@ pub fn answer(
             None => CommandResponse::Deleted,
         },
         Command::DeleteDevice { .. } => CommandResponse::Deleted,
+        Command::OpenSession(open) if after.requires_profile(open) => after.profile_response(),
         Command::OpenSession(_) => session_opened(after),
+        Command::Profile(command) => match &**command {
+            super::ProfileCommand::Session(command) => command.answer(after),
+            _ => CommandResponse::Done,
+        },
         Command::RecordTelemetry { origin, telemetry } => telemetry_recorded(before, origin, telemetry, events),
         Command::RecordBatch { telemetry, key } => {
             let repeated = key.as_deref().filter(|_| events.is_empty());
@@ -286,7 +293,6 @@ pub fn answer(
         | Command::Rules(_)
         | Command::PurgeTombstone
         | Command::Recover(_)
-        | Command::Profile(_)
         | Command::WithAssignment { .. }
         | Command::Audited { .. } => CommandResponse::Done,
     }
@@ -418,7 +424,7 @@ fn fence_of(command: &Command) -> Option<&Fence> {
 }
 
 /// Returns the same response for a retried CONNECT.
-fn session_opened(after: &DeviceState) -> CommandResponse {
+pub(super) fn session_opened(after: &DeviceState) -> CommandResponse {
     let session = after.session.as_deref();
     CommandResponse::SessionOpened {
         generation: session.map_or(0, |s| s.generation),

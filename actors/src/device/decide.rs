@@ -11,6 +11,7 @@ mod firmware;
 mod messages;
 mod model;
 mod profile;
+mod profile_session;
 mod recovery;
 mod registry;
 mod sections;
@@ -98,7 +99,7 @@ impl DecisionContext<'_> {
                 vec![Event::Enrolled { group }]
             }),
 
-            Command::OpenSession(open) => self.open_session(open),
+            Command::OpenSession(open) => self.open_untranslated(open),
             Command::CloseSession { generation, cause } => Ok(self.close_session(*generation, *cause)),
             Command::AnnounceSession { generation, gateway } => self.announce_session(*generation, *gateway),
             Command::Subscribe { fence, subscriptions } => {

@@ -15,19 +15,20 @@ pub struct CommandExtension {
 
 impl CommandExtension {
     pub fn extract(command: &Command) -> Self {
-        match command.without_audit() {
-            Command::OpenSession(open) => Self {
-                model: open.model.clone(),
-            },
-            _ => Self::default(),
+        let open = command.without_audit().open_session();
+        Self {
+            model: open.and_then(|open| open.model.clone()),
         }
     }
 
     pub fn merge_into(self, command: &mut Command) {
         match command {
             Command::Audited { command, .. } => self.merge_into(command),
-            Command::OpenSession(open) => open.model = self.model,
-            _ => {}
+            command => {
+                if let Some(open) = command.open_session_mut() {
+                    open.model = self.model;
+                }
+            }
         }
     }
 }

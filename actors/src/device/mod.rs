@@ -24,6 +24,7 @@ mod login;
 mod messages;
 mod password;
 mod profile;
+mod profile_session;
 mod refusal;
 mod rejections;
 mod restored;
@@ -70,6 +71,10 @@ pub use messages::{
 };
 pub use password::{PasswordHash, PASSWORD_SALT_BYTES};
 pub use profile::{DeviceProfileState, ProfileCommand, ProfileEvent};
+pub use profile_session::{
+    ProfileSessionCommand, ProfileSessionEvent, ProfileSessionState, SessionProfile, TopicVariables,
+    PROFILE_SUBSCRIPTIONS_MAX,
+};
 pub use refusal::Refusal;
 pub use rejections::{
     PublishPosition, RejectedMessage, RejectionCommand, RejectionEvent, RejectionLog, REJECTED_BYTES_MAX,

@@ -3,30 +3,36 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Command, DeviceState, Event};
+use super::{Command, DeviceState, Event, ProfileSessionCommand, ProfileSessionEvent, ProfileSessionState};
 use crate::id::DeviceId;
 
 /// Stored in a separate row, unless it is the default. An edge and upstream each have their own.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct DeviceProfileState {}
+pub struct DeviceProfileState {
+    pub session: ProfileSessionState,
+}
 
 impl DeviceProfileState {
     /// Estimated, for the limits of caches.
     pub fn heap_bytes(&self) -> usize {
-        size_of::<Self>()
+        size_of::<Self>() + self.session.heap_bytes()
     }
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum ProfileCommand {
     /// Registers the device as a child of `gateway`, also on an edge. Fails if the device exists.
-    RegisterChild { gateway: DeviceId },
+    RegisterChild {
+        gateway: DeviceId,
+    },
+    Session(Box<ProfileSessionCommand>),
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum ProfileEvent {
     /// The device has another profile, or none.
     Cleared,
+    Session(ProfileSessionEvent),
 }
 
 impl ProfileEvent {
@@ -34,6 +40,7 @@ impl ProfileEvent {
         let profile = state.profile.get_or_insert_default();
         match self {
             Self::Cleared => **profile = DeviceProfileState::default(),
+            Self::Session(event) => event.apply(state),
         }
         state.profile.take_if(|it| **it == DeviceProfileState::default());
     }
@@ -59,6 +66,7 @@ impl Command {
         };
         match &**command {
             ProfileCommand::RegisterChild { gateway } => Some(gateway),
+            ProfileCommand::Session(_) => None,
         }
     }
 }

@@ -157,6 +157,9 @@ fn message(after: &DeviceState, event: &MessageQueued, events: &[Event]) -> Down
 /// subscribed or not connected.
 fn desired_qos(key: &DeviceKey, state: &DeviceState) -> Option<Qos> {
     let session = state.session.as_deref().filter(|s| s.connected)?;
+    if state.is_translated(session) {
+        return Some(Qos::AtLeastOnce);
+    }
     let topics = topic::twin_desired_in_all_dialects(&key.device);
     let is_subscribed = |filter: &str| topics.iter().any(|topic| topic::filter_matches(filter, topic));
     let matching = session.subscriptions.iter().filter(|s| is_subscribed(&s.filter));

@@ -113,7 +113,8 @@ impl DeviceTracer {
     /// Call it when the command is submitted.
     pub fn time(self, command: &Command) -> CommandTimer {
         let operation = match command.without_audit() {
-            Command::OpenSession(_) | Command::AnnounceSession { .. } => "session",
+            Command::AnnounceSession { .. } => "session",
+            command if command.open_session().is_some() => "session",
             Command::RecordTelemetry { .. } | Command::RecordBatch { .. } => "telemetry",
             Command::Subscribe { .. } | Command::Unsubscribe { .. } => "subscriptions",
             Command::ReadTwin | Command::UpdateTwin { .. } => "twin",

@@ -100,6 +100,9 @@ impl DecisionContext<'_> {
     }
 
     fn is_subscribed(&self, session: &DeviceSession, id: &str) -> bool {
+        if self.state.is_translated(session) {
+            return session.via.is_some() || !session.subscriptions.is_empty();
+        }
         let topics = topic::message_in_all_dialects(&self.key.device, id);
         let mut filters = session.subscriptions.iter().map(|s| &s.filter);
         filters.any(|filter| topics.iter().any(|topic| topic::filter_matches(filter, topic)))

@@ -9,6 +9,7 @@ impl DecisionContext<'_> {
     pub(super) fn decide_profile(&self, command: &ProfileCommand) -> Result<Vec<Event>, Refusal> {
         match command {
             ProfileCommand::RegisterChild { gateway } => self.register_child(gateway),
+            ProfileCommand::Session(command) => self.decide_profile_session(command),
         }
     }
 

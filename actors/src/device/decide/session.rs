@@ -4,7 +4,7 @@
 use super::DecisionContext;
 use crate::device::{
     check_telemetry, AuthProof, CloseCause, DeviceCredentials, DeviceSession, Event, KeyOwner, OpenSession, Refusal,
-    RegistrationStatus, SessionOpened, VerifiedCredential, EXPIRY_NEVER_SECS,
+    RegistrationStatus, SessionOpened, VerifiedCredential, EXPIRY_NEVER_SECS, PROFILE_SUBSCRIPTIONS_MAX,
 };
 use crate::device::{SessionSubscription, Will};
 use crate::id::{DeviceId, GatewayId};
@@ -67,7 +67,10 @@ impl DecisionContext<'_> {
             connect_id: open.connect_id,
         })));
         events.extend(superseded.into_iter().flatten());
-        events.extend(open.model.as_deref().and_then(|model| self.record_model(model)));
+        // Both would be the next version of the reported properties. The device announces its model again.
+        let has_will_patch = events.iter().any(|it| matches!(it, Event::TwinSectionChanged(_)));
+        let model = open.model.as_deref().filter(|_| !has_will_patch);
+        events.extend(model.and_then(|model| self.record_model(model)));
         Ok(events)
     }
 
@@ -127,7 +130,7 @@ impl DecisionContext<'_> {
         credentials.map_keys(|key| self.policy.keys.to_plaintext(key, &owner))
     }
 
-    fn check_gateway(&self, gateway: &DeviceId) -> Result<(), Refusal> {
+    pub(super) fn check_gateway(&self, gateway: &DeviceId) -> Result<(), Refusal> {
         if self.registered()?.gateway.as_ref() == Some(gateway) {
             return Ok(());
         }
@@ -274,6 +277,8 @@ impl DecisionContext<'_> {
             let marks = is_mark(&new.filter);
             let max = if marks {
                 CHILD_MARKERS_MAX
+            } else if self.state.profile_name().is_some() {
+                self.policy.subscriptions_max.max(PROFILE_SUBSCRIPTIONS_MAX)
             } else {
                 self.policy.subscriptions_max
             };

@@ -212,6 +212,7 @@ impl DecisionContext<'_> {
                 ..TelemetryArrival::default()
             };
             self.record(arrival, &will.telemetry, events);
+            events.extend(self.will_patch_events().into_iter().flatten());
         }
     }
 

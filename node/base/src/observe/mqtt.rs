@@ -83,6 +83,18 @@ pub const METRICS: &[(&str, &str, &str, &str)] = &[
         "unauthorized attempts to act for a child device",
     ),
     (
+        PROFILE_MESSAGES,
+        "counter",
+        "to",
+        "messages of devices with a profile, by destination; `unmatched` ones are stored as telemetry",
+    ),
+    (
+        PROFILE_FALLBACKS,
+        "counter",
+        "tenant, profile, reason",
+        "messages stored as telemetry because the matching entry of the profile could not be applied",
+    ),
+    (
         METHOD_ANSWERS_IGNORED,
         "counter",
         "reason",
@@ -135,6 +147,8 @@ pub const DOWNLINKS: &str = "holdfast_mqtt_downlinks_total";
 pub const DOWNLINKS_DROPPED: &str = "holdfast_mqtt_downlinks_dropped_total";
 pub const CHILDREN: &str = "holdfast_mqtt_children";
 pub const CHILDREN_REFUSED: &str = "holdfast_mqtt_children_refused_total";
+pub const PROFILE_MESSAGES: &str = "holdfast_profile_messages_total";
+pub const PROFILE_FALLBACKS: &str = "holdfast_profile_fallbacks_total";
 pub const METHOD_ANSWERS_IGNORED: &str = "holdfast_mqtt_method_answers_ignored_total";
 pub const MESSAGE_SECONDS: &str = "holdfast_mqtt_message_seconds";
 pub const READERS: &str = "holdfast_mqtt_readers";
