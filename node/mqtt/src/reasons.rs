@@ -293,6 +293,8 @@ pub enum ConnectRejection {
     TooManyProperties,
     /// The device's state is corrupt.
     Quarantined,
+    /// Too many logins of this device have failed from this address; the client should retry.
+    TooManyFailures,
 }
 
 impl ConnectRejection {
@@ -315,6 +317,7 @@ impl ConnectRejection {
             | ConnectRejection::Draining
             | ConnectRejection::Busy
             | ConnectRejection::OverQuota
+            | ConnectRejection::TooManyFailures
             | ConnectRejection::Quarantined => Connack3::ServiceUnavailable,
             _ => return None,
         })
@@ -328,6 +331,7 @@ impl ConnectRejection {
             ConnectRejection::Unavailable | ConnectRejection::Quarantined => Connack5::ServerUnavailable,
             ConnectRejection::Draining | ConnectRejection::Redirected => Connack5::UseAnotherServer,
             ConnectRejection::Busy | ConnectRejection::OverQuota => Connack5::QuotaExceeded,
+            ConnectRejection::TooManyFailures => Connack5::ConnectionRateExceeded,
             ConnectRejection::PacketTooLarge => Connack5::PacketTooLarge,
             ConnectRejection::Malformed => Connack5::MalformedPacket,
             ConnectRejection::BadAuthMethod => Connack5::BadAuthenticationMethod,
@@ -352,6 +356,7 @@ impl ConnectRejection {
             ConnectRejection::WillTopic => "will_topic",
             ConnectRejection::WillInvalid => "will_invalid",
             ConnectRejection::TooManyProperties => "too_many_properties",
+            ConnectRejection::TooManyFailures => "too_many_failures",
             ConnectRejection::Quarantined => "quarantined",
         }
     }

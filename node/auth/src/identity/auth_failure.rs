@@ -4,6 +4,7 @@ use std::fmt;
 
 use actors::device::AuthProof;
 use actors::time::Timestamp;
+use serde_json::{json, Value};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AuthFailure {
@@ -17,7 +18,7 @@ pub enum AuthFailure {
     MalformedToken,
     /// The token is for another device or host.
     WrongTokenScope,
-    /// A raw key was sent without TLS.
+    /// The client has no TLS, and `listen.plaintext_networks` does not admit it.
     PlaintextKey,
     /// The token has expired according to this node's clock, regardless of its signature.
     TokenExpired,
@@ -27,6 +28,8 @@ pub enum AuthFailure {
     CertificateNotYetValid,
     /// The credentials are wrong, or the device is unknown or disabled.
     InvalidCredentials,
+    /// Too many logins of the device have failed from this address.
+    TooManyFailures,
 }
 
 impl AuthFailure {
@@ -38,6 +41,15 @@ impl AuthFailure {
             }
             _ => Self::InvalidCredentials,
         }
+    }
+
+    /// The `after` of the audit record.
+    pub fn audit_json(self) -> Value {
+        let mut record = json!({ "refused": "not-authorised", "why": self.name() });
+        if self == Self::PlaintextKey {
+            record["setting"] = "listen.plaintext_networks".into();
+        }
+        record
     }
 
     /// Stable code used in the audit log.
@@ -53,6 +65,7 @@ impl AuthFailure {
             Self::CertificateExpired => "certificate-expired",
             Self::CertificateNotYetValid => "certificate-not-yet-valid",
             Self::InvalidCredentials => "not-proven",
+            Self::TooManyFailures => "too-many-failures",
         }
     }
 }
@@ -65,12 +78,13 @@ impl fmt::Display for AuthFailure {
             Self::UnknownTenant => "its user name and host names do not identify exactly one enabled tenant",
             Self::MalformedToken => "its token is malformed",
             Self::WrongTokenScope => "its token is for another device or host",
-            Self::PlaintextKey => "it sent its raw key without TLS",
+            Self::PlaintextKey => "it logged in without TLS, and listen.plaintext_networks does not list its address",
             Self::TokenExpired => "its token has expired; check the device's clock",
             Self::CertificateExpired => "its certificate has expired",
             Self::CertificateNotYetValid => "its certificate is not valid yet; check the issuer's clock",
+            Self::TooManyFailures => "too many of its logins have failed from this address; check its password",
             Self::InvalidCredentials => {
-                "the device is unknown or disabled, or its key or certificate is wrong, or it must use its edge"
+                "the device is unknown or disabled, or its credentials are wrong, or it must use its edge"
             }
         })
     }

@@ -124,6 +124,11 @@ impl LoginGuard {
         rejection
     }
 
+    /// Counts a login that [`Self::plaintext`] has refused before its device was known.
+    pub fn count_plaintext_refusal(&self) {
+        count(Err(PasswordRejection::Plaintext));
+    }
+
     /// The hash to store for a password. `current` is kept if it matches, so that setting the same password again does
     /// not end the device's session.
     pub async fn hash(

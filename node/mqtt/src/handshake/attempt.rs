@@ -5,13 +5,15 @@ use std::time::Duration;
 
 use actors::id::TenantId;
 use bytestring::ByteString;
+use cluster::audit::CLUSTER;
 use node_auth::identity::{AuthFailure, Dialect};
 use node_base::client_address::ClientAddress;
 use node_trace::DeviceTracer;
-use serde_json::json;
 
 use super::check_serving;
+use super::identify::IdentifiedClient;
 use super::open_session::OpenedMqttSession;
+use super::password::{CredentialReading, PasswordStage};
 use crate::connect::MqttConnectRequest;
 use crate::denial::Denial;
 use crate::proto::MqttProtocol;
@@ -28,14 +30,37 @@ pub(super) struct ConnectAttempt<'a> {
     pub(super) peer: ClientAddress,
     pub(super) stream: &'a ClientStream,
     pub(super) tracer: Option<&'a DeviceTracer>,
+    pub(super) reading: CredentialReading,
 }
+
+/// The session, its dialect, and the remaining validity of the credentials.
+pub(super) type ConnectOutcome = Result<(OpenedMqttSession, Dialect, Option<Duration>), ConnectDenial>;
 
 /// A rejected CONNECT: the reason sent to the client, and the cause that only operators see.
 pub(super) struct ConnectDenial {
     pub(super) entry: ConnectRejection,
+    /// Set for a failed authentication or authorization.
     pub(super) detail: Option<AuthFailure>,
+    /// The tenant whose audit log records `detail`.
+    pub(super) tenant: TenantId,
     /// The address that the client should use instead.
     pub(super) server: Option<ByteString>,
+    pub(super) password: PasswordStage,
+}
+
+impl ConnectDenial {
+    pub(super) fn new(tenant: TenantId, entry: ConnectRejection, detail: AuthFailure) -> Self {
+        Self {
+            detail: Some(detail),
+            tenant,
+            ..entry.into()
+        }
+    }
+
+    /// Whether the device exists and has a password.
+    pub(super) fn is_password_checked(&self) -> bool {
+        matches!(self.password, PasswordStage::Checked)
+    }
 }
 
 impl From<ConnectRejection> for ConnectDenial {
@@ -43,39 +68,67 @@ impl From<ConnectRejection> for ConnectDenial {
         Self {
             entry,
             detail: None,
+            tenant: CLUSTER,
             server: None,
+            password: PasswordStage::NotReached,
         }
     }
 }
 
 impl ConnectAttempt<'_> {
-    /// Returns the session, its dialect, and the remaining validity of the credentials.
-    pub(super) async fn open(&self) -> Result<(OpenedMqttSession, Dialect, Option<Duration>), ConnectDenial> {
+    /// Counts and audits a failed authentication once, however many attempts it took.
+    pub(super) async fn open(&self) -> ConnectOutcome {
         self.check_request()?;
-        let client = self.identify()?;
-        let policy_key = self.authorize(&client)?;
-        let will = self.will(&client.identity)?;
-        let opened = self.commit(&client, policy_key, will).await?;
-        Ok((opened, client.identity.dialect, self.valid_for(&client)))
-    }
-
-    /// Records a failed authentication or authorization in the audit log, and returns the denial.
-    pub(super) fn deny(&self, tenant: TenantId, entry: ConnectRejection, detail: AuthFailure) -> ConnectDenial {
-        let denial = Denial {
-            actor: "nobody".into(),
-            operation: "MQTT CONNECT",
-            device: &self.request.client_id,
-            after: json!({ "refused": "not-authorised", "why": detail.name() }),
+        let denial = match self.open_device().await {
+            Err(denial) => denial,
+            opened => return opened,
         };
-        denial.record(self.shared, tenant, self.peer.ip());
-        ConnectDenial {
-            entry,
-            detail: Some(detail),
-            server: None,
-        }
+        let opened = Box::pin(self.reconsider(denial)).await;
+        opened.map_err(|denial| self.record(self.count_failure(denial)))
     }
 
-    fn check_request(&self) -> Result<(), ConnectRejection> {
+    pub(super) async fn open_device(&self) -> ConnectOutcome {
+        let client = self.identify()?;
+        self.open_as(client).await
+    }
+
+    async fn open_as(&self, client: IdentifiedClient) -> ConnectOutcome {
+        let stored = if self.reading == CredentialReading::Usual {
+            match self.open_session(&client).await {
+                Err(ConnectDenial {
+                    password: PasswordStage::Required(stored),
+                    ..
+                }) => stored,
+                opened => return opened,
+            }
+        } else {
+            Box::pin(self.read_password(&client.identity)).await?
+        };
+        Box::pin(self.open_with_password(client, stored)).await
+    }
+
+    pub(super) async fn open_session(&self, client: &IdentifiedClient) -> ConnectOutcome {
+        let policy_key = self.authorize(client)?;
+        let will = self.will(&client.identity)?;
+        let opened = self.commit(client, policy_key, will).await?;
+        Ok((opened, client.identity.dialect, self.valid_for(client)))
+    }
+
+    /// Records a failed authentication or authorization in the audit log.
+    pub(super) fn record(&self, denial: ConnectDenial) -> ConnectDenial {
+        if let Some(detail) = denial.detail {
+            let record = Denial {
+                actor: "nobody".into(),
+                operation: "MQTT CONNECT",
+                device: &self.request.client_id,
+                after: detail.audit_json(),
+            };
+            record.record(self.shared, denial.tenant, self.peer.ip());
+        }
+        denial
+    }
+
+    pub(super) fn check_request(&self) -> Result<(), ConnectRejection> {
         if self.request.auth_method {
             return Err(ConnectRejection::BadAuthMethod);
         }

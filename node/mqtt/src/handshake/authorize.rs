@@ -22,7 +22,11 @@ impl ConnectAttempt<'_> {
         // Before authentication, because a standby may not have the device's current credentials.
         self.check_not_redirected(identity.tenant)?;
         if let Some(Err(detail)) = client.certificate.as_ref().map(|it| it.check_validity(now())) {
-            return Err(self.deny(identity.tenant, ConnectRejection::NotAuthorised, detail));
+            return Err(ConnectDenial::new(
+                identity.tenant,
+                ConnectRejection::NotAuthorised,
+                detail,
+            ));
         }
         let verified = policy_key(self.shared, identity);
         if let (Some(tracer), Err(ConnectRejection::NotAuthorised)) = (self.tracer, &verified) {
@@ -31,7 +35,7 @@ impl ConnectAttempt<'_> {
                 "no shared access policy with DeviceConnect accepts its token",
             );
         }
-        verified.map_err(|entry| self.reject(identity, entry))
+        verified.map_err(|entry| self.reject(identity, entry.into()))
     }
 
     /// Fails if another stamp serves the tenant.

@@ -29,7 +29,7 @@ impl ConnectAttempt<'_> {
         };
         let QuotaGrant { slot, takes_over } = QuotaGrant::request(shared, &key, self.tracer).await?;
         let opened = open_session::commit(shared, (key, slot), command, self.tracer).await;
-        let opened = opened.map_err(|entry| self.reject(identity, entry));
+        let opened = opened.map_err(|denial| self.reject(identity, denial));
         if let Err(denial) = self.check_not_redirected(identity.tenant) {
             if let Ok(opened) = &opened {
                 shared.registry.remove(&opened.key, &opened.mailbox);

@@ -6,6 +6,7 @@ use node_auth::identity::{AuthFailure, Certificate, ClaimedIdentity, ConnectClai
 use node_base::clock::now;
 
 use super::attempt::{unknown_client_rejection, ConnectAttempt, ConnectDenial};
+use super::password::CredentialReading;
 use crate::reasons::ConnectRejection;
 
 /// The device that a CONNECT claims to be.
@@ -17,40 +18,56 @@ pub(super) struct IdentifiedClient {
 
 impl ConnectAttempt<'_> {
     pub(super) fn identify(&self) -> Result<IdentifiedClient, ConnectDenial> {
-        let Self {
-            shared,
-            request,
-            stream,
-            ..
-        } = *self;
-        let certificate = Certificate::from_chain(stream.certificates(), &shared.authenticator.authority);
-        let claim = ConnectClaim {
-            peer: self.peer,
-            client_id: &request.client_id,
-            username: request.username.as_deref(),
-            password: request.password.as_deref(),
-            certificate: certificate.as_ref(),
-            dialled: stream.dialled(),
-            is_encrypted: stream.is_private(),
+        let authenticator = &self.shared.authenticator;
+        let certificate = Certificate::from_chain(self.stream.certificates(), &authenticator.authority);
+        let claim = self.claim(certificate.as_ref());
+        let tenants = self.shared.devices.tenants().borrow().clone();
+        let identity = if self.is_network_allowed() {
+            authenticator.identify(&claim, &tenants)
+        } else {
+            Err(IdentityRejection::NotAuthorised(AuthFailure::PlaintextKey))
         };
-        let tenants = shared.devices.tenants();
-        let identity = shared.authenticator.identify(&claim, &tenants.borrow());
         let identity = identity.map_err(|error| match error {
             IdentityRejection::ClientId => ConnectDenial::from(ConnectRejection::BadClientId),
-            IdentityRejection::NotAuthorised(detail) => self.deny(CLUSTER, unknown_client_rejection(shared), detail),
+            IdentityRejection::NotAuthorised(detail @ AuthFailure::PlaintextKey) => {
+                let tenant = authenticator.named_tenant(claim.username, claim.client_id, claim.dialled, &tenants);
+                ConnectDenial::new(tenant.unwrap_or(CLUSTER), ConnectRejection::NotAuthorised, detail)
+            }
+            IdentityRejection::NotAuthorised(detail) => {
+                ConnectDenial::new(CLUSTER, unknown_client_rejection(self.shared), detail)
+            }
         })?;
         // A certificate that is presented beside a password is not used, and its validity does not matter.
-        let certificate = certificate.filter(|_| matches!(identity.proof, AuthProof::Certificate { .. }));
+        let is_proof =
+            matches!(identity.proof, AuthProof::Certificate { .. }) && self.reading == CredentialReading::Usual;
+        let certificate = certificate.filter(|_| is_proof);
         Ok(IdentifiedClient { identity, certificate })
     }
 
-    /// The denial for a rejection of an identified client. A refusal of its credentials is audited with its cause.
-    pub(super) fn reject(&self, identity: &ClaimedIdentity, entry: ConnectRejection) -> ConnectDenial {
-        if entry != ConnectRejection::NotAuthorised {
-            return entry.into();
+    /// What the client presents, without the parts that this reading of its credentials ignores.
+    pub(super) fn claim<'a>(&'a self, certificate: Option<&'a Certificate>) -> ConnectClaim<'a> {
+        let (username, password) = (self.request.username.as_deref(), self.request.password.as_deref());
+        ConnectClaim {
+            peer: self.peer,
+            client_id: &self.request.client_id,
+            username: username.filter(|_| self.reading != CredentialReading::PasswordWithoutUserName),
+            password: password.filter(|_| self.reading == CredentialReading::Usual),
+            certificate,
+            dialled: self.stream.dialled(),
+            is_encrypted: self.stream.is_private(),
+        }
+    }
+
+    /// Adds the cause to a refusal of an identified client's credentials.
+    pub(super) fn reject(&self, identity: &ClaimedIdentity, denial: ConnectDenial) -> ConnectDenial {
+        if denial.entry != ConnectRejection::NotAuthorised {
+            return denial;
         }
         let tolerance_secs = self.shared.policy.get().token_tolerance_secs;
-        let cause = AuthFailure::classify(&identity.proof, now(), tolerance_secs);
-        self.deny(identity.tenant, entry, cause)
+        ConnectDenial {
+            detail: Some(AuthFailure::classify(&identity.proof, now(), tolerance_secs)),
+            tenant: identity.tenant,
+            ..denial
+        }
     }
 }

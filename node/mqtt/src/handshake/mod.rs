@@ -8,6 +8,7 @@ mod commit;
 mod connack;
 mod identify;
 mod open_session;
+mod password;
 mod refusals;
 mod will;
 
@@ -37,6 +38,7 @@ use crate::stream::ClientStream;
 use crate::{metrics, probe, trace, turn_away};
 use attempt::{unknown_client_rejection, ConnectAttempt, ConnectDenial};
 use connack::{accept, reject, write_connack, write_rejection};
+use password::CredentialReading;
 
 /// A client with a committed session.
 pub struct AdmittedDevice {
@@ -119,14 +121,30 @@ async fn respond(
     request: MqttConnectRequest,
     tracer: Option<&DeviceTracer>,
 ) -> Option<AdmittedClient> {
-    if registrant::is_dps_request(&request) {
+    let attempt = ConnectAttempt {
+        shared,
+        protocol: &protocol,
+        request: &request,
+        peer,
+        stream: socket.stream(),
+        tracer,
+        reading: CredentialReading::Usual,
+    };
+    // Other clients are refused as devices.
+    let is_allowed = attempt.is_network_allowed();
+    if is_allowed && registrant::is_dps_request(&request) {
         let chain = socket.stream().certificates().to_vec();
         let registered = register(shared, protocol, &request, (peer, &chain), &mut socket.output, tracer);
         return registered
             .inspect_err(|rejection| refusals::record(shared, (socket.stream(), peer), &request, *rejection))
             .ok();
     }
-    if let Some(authenticator) = readers::authenticator(shared, &request) {
+    let applications = readers::authenticator(shared, &request).filter(|_| is_allowed);
+    let opened = match applications {
+        Some(applications) => Box::pin(attempt.open_unless_application(applications)).await,
+        None => Some(attempt.open().await),
+    };
+    if let (Some(authenticator), None) = (applications, &opened) {
         let from = (peer.socket(), &mut socket.output);
         return match readers::admit_reader(shared, authenticator, protocol, &request, from).await {
             Ok(reading) => Some(AdmittedClient::Application(Box::new(reading))),
@@ -146,22 +164,15 @@ async fn respond(
             }
         };
     }
-    let attempt = ConnectAttempt {
-        shared,
-        protocol: &protocol,
-        request: &request,
-        peer,
-        stream: socket.stream(),
-        tracer,
-    };
-    let opened = attempt.open().await;
-    match opened {
+    match opened? {
         Ok(opened) => {
             metrics::connect(protocol.name(), "accepted");
             let admitted = accept(shared, protocol, &request, (peer, opened), &mut socket.output);
             Some(AdmittedClient::Device(Box::new(admitted)))
         }
-        Err(ConnectDenial { entry, detail, server }) => {
+        Err(ConnectDenial {
+            entry, detail, server, ..
+        }) => {
             metrics::connect(protocol.name(), entry.label());
             if detail.is_none() {
                 refusals::record(shared, (socket.stream(), peer), &request, entry);

@@ -3,12 +3,14 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use actors::device::{Command, CommandResponse, OpenSession, SessionSubscription};
+use actors::device::{Command, CommandResponse, OpenSession, Refusal, SessionSubscription};
 use actors::id::DeviceKey;
 use actors::ports::CallError;
 use cluster::quota::ConnectionSlot;
 use node_trace::DeviceTracer;
 
+use super::attempt::ConnectDenial;
+use super::password::PasswordStage;
 use crate::closer;
 use crate::mailbox::{ConnectionMailbox, OWN_CHANNEL};
 use crate::port::call_device;
@@ -33,7 +35,7 @@ pub(super) async fn commit(
     (key, slot): (DeviceKey, ConnectionSlot),
     open: OpenSession,
     tracer: Option<&DeviceTracer>,
-) -> Result<OpenedMqttSession, ConnectRejection> {
+) -> Result<OpenedMqttSession, ConnectDenial> {
     let mailbox = Arc::new(ConnectionMailbox::default());
     let entry = RegistryEntryGuard::new(shared, &key, &mailbox);
     let answer = open_until(shared, &key, Box::new(open), tracer).await?;
@@ -46,7 +48,7 @@ pub(super) async fn commit(
         desired,
     } = answer
     else {
-        return Err(ConnectRejection::Unavailable);
+        return Err(ConnectRejection::Unavailable.into());
     };
     shared.registry.opened(&key, &mailbox, generation);
     entry.keep();
@@ -97,7 +99,7 @@ impl Drop for RegistryEntryGuard<'_> {
 
 /// A module connects only while the device that it was created for exists, is enabled and is not revoked.
 async fn check_module(shared: &GatewayContext, module: &DeviceKey, device: &DeviceKey) -> Result<(), CallError> {
-    use actors::device::{Refusal, RegistrationStatus};
+    use actors::device::RegistrationStatus;
     if shared.devices.level() >= actors::level::Level::SECURITY {
         let read = |key| call_device(&*shared.devices, key, Command::ReadDevice);
         if let (CommandResponse::Device(device), CommandResponse::Device(module)) =
@@ -119,14 +121,14 @@ async fn open_until(
     key: &DeviceKey,
     open: Box<OpenSession>,
     tracer: Option<&DeviceTracer>,
-) -> Result<CommandResponse, ConnectRejection> {
+) -> Result<CommandResponse, ConnectDenial> {
     let connect_id = open.connect_id;
     let command = Command::OpenSession(open);
     let limits = &shared.limits;
     // The command is forwarded, waits for the proposal or read in flight, and is then committed.
     let deadline = Instant::now() + limits.open_timeout + 4 * shared.devices.round_trip_max();
     let mut pause = limits.retry_min;
-    let mut in_doubt = false;
+    let (mut in_doubt, mut password) = (false, PasswordStage::NotReached);
     let limiter = shared.limiters.for_shard(shared.devices.shard_of(key));
     let rejection = loop {
         let remaining = deadline.saturating_duration_since(Instant::now());
@@ -156,6 +158,9 @@ async fn open_until(
             Err(error) => error,
         };
         in_doubt |= error == CallError::Unknown;
+        if let CallError::Refused(Refusal::PasswordRequired(stored)) = &error {
+            password = PasswordStage::Required(stored.clone());
+        }
         if let Some(rejection) = reasons::connect_rejection(&error) {
             break rejection;
         }
@@ -169,5 +174,8 @@ async fn open_until(
     if in_doubt {
         closer::close_orphan(shared, key.clone(), connect_id);
     }
-    Err(rejection)
+    Err(ConnectDenial {
+        password,
+        ..rejection.into()
+    })
 }
