@@ -165,7 +165,7 @@ chaos: build ## run a brief version of every built-in drill; write the results t
 	done; test -z "$$failed" || { echo "failed:$$failed"; exit 1; }
 
 # One selection of packages for all steps, because each selection compiles the dependencies again.
-FUZZED := actors cluster cluster-transport cluster-storage actor-types dtdl $(addprefix node-,amqp auth backup config est http kafka mqtt oidc slo uploads)
+FUZZED := actors cluster cluster-transport cluster-storage actor-types dtdl $(addprefix node-,amqp auth backup config est http kafka mqtt oidc profiles slo uploads)
 FUZZ := $(CARGO) test $(FLAGS) $(addprefix -p ,$(FUZZED))
 
 fuzz: export PROPTEST_RNG_SEED ?= $(NEW_SEED)

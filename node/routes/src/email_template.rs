@@ -8,14 +8,13 @@ use std::borrow::Cow;
 use actors::id::DeviceId;
 use actors::rules::PendingNotification;
 use minijinja::value::Serde;
-use minijinja::{Environment, UndefinedBehavior};
 use node_base::rfc3339;
 use node_formats::numbers::grouped;
 use node_live::alarm::ValueLabels;
+use node_templates::check::{reason, Captures};
+use node_templates::environment;
 use serde::Serialize;
 use serde_json::Value;
-
-use crate::template_check::{self, reason, Captures};
 
 /// The members of [`AlarmTemplateContext`].
 pub const VARIABLES: [&str; 13] = [
@@ -34,8 +33,6 @@ pub const VARIABLES: [&str; 13] = [
     "alarms",
 ];
 
-/// Maximum execution steps per template.
-const FUEL: u64 = 200_000;
 /// Maximum number of alarms listed in one email.
 pub const LISTED_ALARMS_MAX: usize = 50;
 /// Maximum subject length, in characters.
@@ -93,15 +90,8 @@ impl AlarmTemplateData {
     }
 }
 
-pub(crate) fn environment() -> Environment<'static> {
-    let mut environment = Environment::new();
-    environment.set_fuel(Some(FUEL));
-    environment.set_undefined_behavior(UndefinedBehavior::Chainable);
-    environment
-}
-
 pub fn check(template: &str) -> Result<(), String> {
-    template_check::check(&environment(), template, &VARIABLES, Captures::Allowed)
+    node_templates::check::check(&environment(), template, &VARIABLES, Captures::Allowed)
 }
 
 /// Whether a template uses `count` or `alarms`. Otherwise it describes only the first alarm of a notification.

@@ -15,7 +15,6 @@ mod dead_letters;
 pub mod definition;
 mod email_template;
 mod forwarder;
-mod json_template;
 pub mod lifecycle;
 mod limiter;
 mod notifications;
@@ -23,7 +22,6 @@ mod rejection;
 mod route;
 mod service;
 mod sink;
-mod template_check;
 pub mod validation;
 mod worker;
 

@@ -12,7 +12,10 @@ use node_config::destinations::{Destination, DestinationTarget, Destinations};
 use node_jobs::{ImageLinkFn, InvalidJob};
 
 use crate::definition::ParsedRoute;
-use crate::{email_template, json_template};
+use crate::email_template;
+
+/// The context of a route's template. That of a rule is [`email_template::VARIABLES`].
+const ROUTE_VARIABLES: [&str; 2] = ["number", "event"];
 
 #[derive(Debug, thiserror::Error)]
 pub enum RuleRejection {
@@ -48,7 +51,7 @@ impl<'a> DeliveryValidator<'a> {
             .destination(name, None)
             .map_err(|hint| Invalid(format!("to: the tenant has no destination {name:?}: {hint}")))?;
         match (&route.definition.body, &destination.target, destination.format) {
-            (Some(body), DestinationTarget::Webhook(_), _) => self.check_body(body, &json_template::ROUTE_VARIABLES),
+            (Some(body), DestinationTarget::Webhook(_), _) => self.check_body(body, &ROUTE_VARIABLES),
             (Some(_), ..) => Err(Invalid("body applies only to a webhook".to_owned())),
             (None, _, Some(format)) => Err(Invalid(format!(
                 "body is missing: the format {} of {name} applies only to alarm notifications",
@@ -169,7 +172,7 @@ impl<'a> DeliveryValidator<'a> {
     }
 
     fn check_body(&self, template: &str, variables: &[&str]) -> Result<(), DefinitionError> {
-        json_template::check(template, variables).map_err(|reason| Invalid(format!("body: {reason}")))?;
+        node_templates::json::check(template, variables).map_err(|reason| Invalid(format!("body: {reason}")))?;
         self.require_option("body")
     }
 

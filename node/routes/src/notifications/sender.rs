@@ -25,7 +25,6 @@ use super::mail::{Mailer, PartialDelivery};
 use super::presets;
 use crate::batch::{RouteBatch, RouteRecord};
 use crate::email_template::{AlarmEmail, AlarmTemplateContext, AlarmTemplateData, LISTED_ALARMS_MAX};
-use crate::json_template;
 use crate::sink::{unavailable_error, RouteIdentity, Sink, SinkError, SinkFactory, Webhook};
 
 /// Maximum alarms listed in one request.
@@ -99,7 +98,7 @@ async fn webhook_body(
 ) -> Result<String, SinkError> {
     let dues = &notifications.notifications;
     if let Some(template) = &notifications.body {
-        return json_template::render(template, &template_context(backend, notifications, dues).await)
+        return node_templates::json::render(template, &template_context(backend, notifications, dues).await)
             .map_err(SinkError::Rejected);
     }
     let tenant = &tenant_name(backend, dues[0].device.tenant);

@@ -21,7 +21,6 @@ use tokio::time::timeout;
 use super::{unavailable_error, RouteIdentity, SinkError, RESPONSE_TIMEOUT};
 use crate::batch::RouteBatch;
 use crate::definition::truncate_error;
-use crate::json_template;
 
 const CONNECT_DEADLINE: Duration = Duration::from_secs(10);
 /// Many servers close connections after five idle seconds, which could race with the next request.
@@ -83,7 +82,7 @@ impl Webhook {
         let pending: Vec<_> = batch.pending().map(|item| (item.number, item.text.clone())).collect();
         for (number, text) in pending {
             let event: Value = serde_json::from_str(text.as_deref().unwrap_or("null")).unwrap_or_default();
-            let body = json_template::render(template, &json!({ "number": number, "event": event }));
+            let body = node_templates::json::render(template, &json!({ "number": number, "event": event }));
             let body = body.map_err(SinkError::Rejected)?;
             self.post(&self.id(batch, (number, number)), body).await?;
             batch.acknowledged.insert(number);

@@ -1,4 +1,4 @@
-//! Jinja templates for the JSON body of a webhook, for rules and routes.
+//! Jinja templates that produce JSON: the body of a webhook, or the payload that a device profile sends.
 //!
 //! A value is escaped according to its position: inside a JSON string it becomes part of that string, elsewhere it
 //! becomes a JSON value. So data from a device cannot change the structure of the body.
@@ -10,28 +10,41 @@ use minijinja::{Environment, Error, ErrorKind, Value};
 use serde::de::IgnoredAny;
 use serde::Serialize;
 
-use crate::email_template;
-use crate::template_check::{self, reason, Captures};
-
-/// The context of a route's template. That of a rule is [`email_template::VARIABLES`].
-pub const ROUTE_VARIABLES: [&str; 2] = ["number", "event"];
+use crate::check::{reason, Captures};
 
 const TEMPLATE_BYTES_MAX: usize = 8 * 1024;
 const BODY_BYTES_MAX: usize = 4 << 20;
 /// Encloses each value in the first pass. Serialized JSON never contains it.
 const DELIMITER: char = '\0';
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TemplateOutput {
+    Json,
+    /// For a template without JSON of its own. Text is written as it is, and other values as JSON.
+    Text,
+}
+
 /// Checks the syntax and the names. A template without statements always has the same structure, so its JSON is checked too.
 pub fn check(template: &str, variables: &[&str]) -> Result<(), String> {
+    check_in(environment(), template, variables, TemplateOutput::Json)
+}
+
+/// Like [`check`], in an [`environment`] to which the caller has added filters.
+pub fn check_in(
+    environment: Environment<'static>,
+    template: &str,
+    variables: &[&str],
+    output: TemplateOutput,
+) -> Result<(), String> {
     if template.len() > TEMPLATE_BYTES_MAX {
         return Err(format!("the template is larger than {TEMPLATE_BYTES_MAX} bytes"));
     }
     if template.contains(DELIMITER) {
         return Err("the template contains a NUL character".to_owned());
     }
-    template_check::check(&environment(), template, variables, Captures::Forbidden)?;
-    match expand(template, &serde_json::Map::new()) {
-        Ok(expanded) if !template.contains("{%") => assemble(&expanded).map(drop),
+    crate::check::check(&environment, template, variables, Captures::Forbidden)?;
+    match expand(&environment, template, &serde_json::Map::new()) {
+        Ok(expanded) if output == TemplateOutput::Json && !template.contains("{%") => assemble(&expanded).map(drop),
         // The result depends on the data.
         _ => Ok(()),
     }
@@ -42,12 +55,27 @@ pub fn check(template: &str, variables: &[&str]) -> Result<(), String> {
 /// # Errors
 /// The template fails with this context, exceeds a limit, or does not produce JSON.
 pub fn render<C: Serialize>(template: &str, context: &C) -> Result<String, String> {
-    let body = expand(template, context).and_then(|expanded| assemble(&expanded));
+    let body = expand(&environment(), template, context).and_then(|expanded| assemble(&expanded));
     body.map_err(|reason| format!("the body template failed: {reason}"))
 }
 
-fn environment() -> Environment<'static> {
-    let mut environment = email_template::environment();
+/// Like [`render`], in an [`environment`] to which the caller has added filters. Empty if the template writes only white
+/// space.
+pub fn render_in<C: Serialize>(
+    environment: Environment<'static>,
+    template: &str,
+    context: &C,
+    output: TemplateOutput,
+) -> Result<String, String> {
+    match (expand(&environment, template, context)?.trim(), output) {
+        ("", _) => Ok(String::new()),
+        (expanded, TemplateOutput::Json) => assemble(expanded),
+        (expanded, TemplateOutput::Text) => Ok(assemble_text(expanded)),
+    }
+}
+
+pub fn environment() -> Environment<'static> {
+    let mut environment = crate::environment();
     environment.set_formatter(|out, _, value| {
         let json = serde_json::to_string(value);
         let json = json.map_err(|error| Error::new(ErrorKind::InvalidOperation, error.to_string()))?;
@@ -60,8 +88,11 @@ fn environment() -> Environment<'static> {
 }
 
 /// The first pass: runs the template, and writes each value as JSON between delimiters.
-fn expand<C: Serialize>(template: &str, context: &C) -> Result<String, String> {
-    let environment = environment();
+fn expand<'a, C: Serialize>(
+    environment: &'a Environment<'a>,
+    template: &'a str,
+    context: &C,
+) -> Result<String, String> {
     let template = environment.template_from_str(template);
     let template = template.map_err(|error| reason(&error))?;
     let mut output = BoundedBuffer(Vec::new());
@@ -98,6 +129,15 @@ fn assemble(expanded: &str) -> Result<String, String> {
         Ok(_) => Ok(body),
         Err(error) => Err(format!("the result is not JSON: {error}")),
     }
+}
+
+fn assemble_text(expanded: &str) -> String {
+    let piece_text = |(index, piece): (usize, &str)| match piece {
+        _ if index.is_multiple_of(2) => piece.to_owned(),
+        "null" => String::new(),
+        _ => serde_json::from_str::<String>(piece).unwrap_or_else(|_| piece.to_owned()),
+    };
+    expanded.split(DELIMITER).enumerate().map(piece_text).collect()
 }
 
 fn unquoted(json_string: &str) -> &str {
@@ -168,7 +208,7 @@ mod tests {
             (r#"{"a": {{ event.device }} }"#, "variable event is unknown"),
             (r#"{% set x %}{{ device }}{% endset %}"{{ x }}""#, "captures output"),
         ] {
-            let reason = check(template, &email_template::VARIABLES).expect_err(template);
+            let reason = check(template, &["device"]).expect_err(template);
             assert!(reason.contains(expected), "{template}: {reason}");
         }
     }
