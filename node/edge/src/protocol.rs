@@ -181,7 +181,7 @@ pub struct PollResponse {
     pub now: Timestamp,
     /// See [`actors::edge::DeviceSync::era`].
     pub era: u64,
-    /// Changes with the tenant's edge rules and their tables; 0 if it has none.
+    /// Changes with the tenant's edge rules, their tables, and its profiles; 0 if it has neither rules nor profiles.
     pub definitions: u64,
     pub notices: EdgeNotices,
 }

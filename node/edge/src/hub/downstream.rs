@@ -1,4 +1,5 @@
-//! Everything that an edge can read: its own devices, and the rules, table rows and artifacts that they need.
+//! Everything that an edge can read: its own devices, and the rules, table rows, profiles and artifacts that they
+//! need.
 
 use std::collections::BTreeSet;
 
@@ -205,10 +206,12 @@ impl EdgeHub {
             .chain(definitions.for_tenant(tenant, DefinitionKind::Decoder))
             .map(|(_, table)| table.revision)
             .collect();
-        if rules.is_empty() {
-            0
-        } else {
-            digest_of(&(rules, tables))
+        let profiles = definitions.for_tenant(tenant, DefinitionKind::Profile);
+        let profiles: Vec<u64> = profiles.map(|(_, profile)| profile.revision).collect();
+        match (rules.is_empty(), profiles.is_empty()) {
+            (true, true) => 0,
+            (true, false) => digest_of(&profiles),
+            (false, _) => digest_of(&(rules, tables, profiles)),
         }
     }
 
@@ -228,7 +231,7 @@ impl EdgeHub {
         }
     }
 
-    /// `is_bare`: the edge sends no envelopes, so its version is too old for the routine detector.
+    /// `is_bare`: the edge sends no envelopes, so its version is too old for the routine detector and for profiles.
     pub(super) async fn definitions(
         &self,
         edge: &DeviceKey,
@@ -248,7 +251,16 @@ impl EdgeHub {
             })
             .await;
         let rule_set = self.cluster.policy().get().rules;
-        let scope = self.scan(edge).await?.rules;
+        let mut tenant_rules = rule_set
+            .for_tenant(edge.tenant)
+            .into_iter()
+            .flat_map(|rules| &rules.all);
+        // An edge asks again for each new device, so a tenant that has only profiles must not cause a scan.
+        let scope = if tenant_rules.any(|rule| rule.runs_at_edge) {
+            self.scan(edge).await?.rules
+        } else {
+            Default::default()
+        };
         let text_of = |kind, name: &String| Some(stored.get(&(edge.tenant, kind, name.clone()))?.text.clone());
         let tables = scope.tables.into_iter().filter_map(|(name, keys)| {
             let text = match keys {
@@ -262,14 +274,17 @@ impl EdgeHub {
             })
         });
         let has_rules = !scope.rules.is_empty();
-        let decoders = stored
-            .for_tenant(edge.tenant, DefinitionKind::Decoder)
-            .filter(|_| has_rules);
-        let decoders = decoders.map(|(name, decoder)| EdgeDefinition {
-            kind: DefinitionKind::Decoder,
-            text: decoder.text.clone(),
-            name: name.to_owned(),
-        });
+        let all_of = |kind: DefinitionKind| {
+            let definitions = stored.for_tenant(edge.tenant, kind);
+            definitions.map(move |(name, definition)| EdgeDefinition {
+                kind,
+                text: definition.text.clone(),
+                name: name.to_owned(),
+            })
+        };
+        let decoders = all_of(DefinitionKind::Decoder).filter(|_| has_rules);
+        // All of them, so that a profile is there before the first device that uses it.
+        let profiles = all_of(DefinitionKind::Profile).filter(|_| !is_bare);
         let kind = DefinitionKind::Rule;
         let rules = scope.rules.into_iter().filter_map(|name| {
             let mut text = text_of(kind, &name)?;
@@ -278,7 +293,7 @@ impl EdgeHub {
             }
             Some(EdgeDefinition { kind, text, name })
         });
-        let all: Vec<_> = tables.chain(decoders).chain(rules).collect();
+        let all: Vec<_> = tables.chain(decoders).chain(rules).chain(profiles).collect();
         self.record_rules(edge, &all).await?;
         Ok((digest_of(&all) != known).then_some(all))
     }

@@ -1,4 +1,4 @@
-//! Installs the rules, tables and decoders from upstream in the edge's catalog.
+//! Installs the rules, tables, decoders and profiles from upstream in the edge's catalog.
 
 use std::time::Duration;
 
@@ -58,7 +58,7 @@ impl EdgeUplink {
     }
 
     async fn install_definitions(&self, known: &mut Vec<EdgeDefinition>) -> Result<()> {
-        if !self.work.borrow().has_rules {
+        if !self.work.borrow().has_definitions {
             known.clear();
         } else if let Some(new) = self
             .request(EdgeRequest::Definitions {
@@ -73,7 +73,8 @@ impl EdgeUplink {
         let obsolete = installed
             .all(DefinitionKind::Rule)
             .chain(installed.all(DefinitionKind::Table))
-            .chain(installed.all(DefinitionKind::Decoder));
+            .chain(installed.all(DefinitionKind::Decoder))
+            .chain(installed.all(DefinitionKind::Profile));
         for (at, _) in
             obsolete.filter(|((_, kind, name), _)| !known.iter().any(|it| (it.kind, &it.name) == (*kind, name)))
         {
@@ -85,6 +86,12 @@ impl EdgeUplink {
             .await?;
         }
         for EdgeDefinition { kind, name, mut text } in known.iter().cloned() {
+            if kind == DefinitionKind::Profile && self.cluster.level() < kind.properties().level {
+                failure = Err(EdgeError::Invalid(format!(
+                    "the profile {name} waits until the edge has raised its feature level"
+                )));
+                continue;
+            }
             if kind == DefinitionKind::Rule {
                 text = local_rule(&text, &*self.settings.has_destination);
                 if self.cluster.level() < DetectorKind::Routine.level() {

@@ -150,8 +150,8 @@ struct SyncWork {
     /// It is expected to find nothing, so the edge still counts as synchronized.
     check: Option<RoutineCheck>,
     needs_definitions: bool,
-    /// Whether the tenant has any edge rules.
-    has_rules: bool,
+    /// Whether the tenant has any edge rules or profiles.
+    has_definitions: bool,
     changed: BTreeSet<DeviceId>,
     /// The task has taken work, and has not finished it.
     is_busy: bool,

@@ -95,7 +95,7 @@ impl EdgeUplink {
                             work.check = checks.next();
                         }
                         work.needs_definitions |= has_definitions;
-                        work.has_rules = response.definitions != 0;
+                        work.has_definitions = response.definitions != 0;
                         work.changed.extend(notices.changed);
                     });
                     if !self.connection.send_replace(connection).is_up() {

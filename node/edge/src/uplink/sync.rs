@@ -72,7 +72,7 @@ impl EdgeUplink {
             self.connected().await;
             let mut taken = SyncWork::default();
             self.work.send_modify(|work| {
-                (taken.has_rules, taken.is_busy) = (work.has_rules, work.is_busy || work.is_due());
+                (taken.has_definitions, taken.is_busy) = (work.has_definitions, work.is_busy || work.is_due());
                 std::mem::swap(work, &mut taken);
             });
             if self
@@ -108,7 +108,7 @@ impl EdgeUplink {
     async fn sync_round(&self, mut work: SyncWork, progress: &mut SyncProgress) -> Result<()> {
         // A rule or a device that was removed and restored meanwhile has lost its alarms only upstream.
         progress.has_reported_alarms &= !work.needs_definitions && !work.needs_resync;
-        let may_lack_rules = work.has_rules && !work.changed.is_empty() && progress.definitions.is_unsettled();
+        let may_lack_rules = work.has_definitions && !work.changed.is_empty() && progress.definitions.is_unsettled();
         let mut compared_era = progress.era;
         let check = work.check;
         let is_due = |part| work.needs_resync || check == Some(part);
@@ -157,7 +157,7 @@ impl EdgeUplink {
         );
         self.fetch_all(
             Vec::from_iter(work.changed),
-            work.has_rules && !needs_definitions,
+            work.has_definitions && !needs_definitions,
             progress,
         )
         .await?;
@@ -175,7 +175,7 @@ impl EdgeUplink {
 
     /// The disk may be a copy from before an alarm ended, and the rule would not act again while the alarm is open.
     async fn report_open_alarms(&self) -> Result<()> {
-        if !self.work.borrow().has_rules {
+        if !self.work.borrow().has_definitions {
             return Ok(());
         }
         let mut calls = stream::iter(self.mirrors().await?)
