@@ -14,7 +14,7 @@ use node_base::observe::logs::FILTER_DEFAULT;
 use node_cli::failure::{CliError, Exit};
 use node_cli::output::{self, OutputMode};
 use node_cli::shell::quote;
-use node_cli::{console, DevArgs};
+use node_cli::{console, dev_profile, DevArgs};
 use node_local::dev_nodes;
 use node_local::directory::{ClusterDirectory, LocalClusterPlan, ALLOW_DRILLS, DEFAULT_BASE_PORT};
 use node_local::environment::{self, bad_config};
@@ -64,6 +64,9 @@ const REMOVE_ATTEMPTS: u32 = 20;
 
 fn run_in(path: PathBuf, args: &DevArgs, output: OutputMode) -> Result<(), CliError> {
     let found = ClusterDirectory::find(&path)?;
+    if let Some(name) = &args.profile {
+        dev_profile::check(name, found.is_none())?;
+    }
     let lock = ClusterDirectory::lock(&path)?;
     let mut directory = match found {
         Some(directory) if directory.file.nodes.len() == 1 => {
@@ -118,6 +121,8 @@ fn run_in(path: PathBuf, args: &DevArgs, output: OutputMode) -> Result<(), CliEr
     if config.log.filter == FILTER_DEFAULT {
         config.log.filter = "warn,openraft=error".to_owned();
     }
+    config.devices.self_registration_profile.clone_from(&args.profile);
+    let (profile, started_at) = (args.profile.clone(), node_base::rfc3339::text(node_base::clock::now()));
     let printer = rejections::RejectionPrinter::start(&directory);
     let snapshot = directory.clone();
     let record = Arc::new(OnceLock::new());
@@ -131,19 +136,20 @@ fn run_in(path: PathBuf, args: &DevArgs, output: OutputMode) -> Result<(), CliEr
                     "warning: commands need --dir, because this node failed to register itself: {error}"
                 )),
             }
-            match output {
-                // Printed on this thread, so that the token is in the output by the time `/readyz` succeeds.
-                OutputMode::Json => {
-                    output::json(&serde_json::to_value(&snapshot.file).expect("plain data serializes to JSON"))
-                }
-                // Fetch the link on another thread, because this one runs the node that serves the request.
-                OutputMode::Table => {
-                    std::thread::spawn(move || {
-                        let link = console::local_link_blocking(&snapshot);
-                        print_endpoints(&snapshot, link.as_deref());
-                    });
-                }
+            // Printed on this thread, so that the token is in the output by the time `/readyz` succeeds.
+            if output == OutputMode::Json {
+                output::json(&serde_json::to_value(&snapshot.file).expect("plain data serializes to JSON"));
             }
+            // Requests need another thread, because this one runs the node that serves them.
+            std::thread::spawn(move || {
+                if output == OutputMode::Table {
+                    let link = console::local_link_blocking(&snapshot);
+                    print_endpoints(&snapshot, link.as_deref(), profile.as_deref());
+                }
+                if let Some(profile) = profile {
+                    dev_profile::print_telemetry(&snapshot, &profile, started_at, output);
+                }
+            });
         })),
     };
     // Printed before the listeners start, so that the token is in the output by the time `/readyz` succeeds.
@@ -187,7 +193,7 @@ fn current_process() -> Option<(u32, u64)> {
     find_by_pid(std::process::id()).map(|me| (me.pid, me.started))
 }
 
-fn print_endpoints(directory: &ClusterDirectory, console: Option<&str>) {
+fn print_endpoints(directory: &ClusterDirectory, console: Option<&str>, profile: Option<&str>) {
     let file = &directory.file;
     let node = &file.nodes[0];
     let (host, port, dir) = (node.mqtt.ip(), node.mqtt.port(), directory.path.display());
@@ -208,13 +214,20 @@ fn print_endpoints(directory: &ClusterDirectory, console: Option<&str>) {
         .postgres
         .map(|address| format!("\x20 sql        postgresql://{address}/default   (any user, the token as password)\n"));
     let sql_line = sql_line.unwrap_or_default();
+    let (topic, printed) = match profile {
+        Some(name) => (
+            "home/lamp/state",
+            format!("\nnew devices get the profile {name}; their stored messages follow"),
+        ),
+        None => ("devices/lamp-1/telemetry", String::new()),
+    };
     output::line(&format!(
         "holdfast is ready; Ctrl-C stops it\n\
          \x20 devices    mqtt://{}   (development mode: no credentials, this machine only)\n\
          \x20            ws://{}/mqtt\n{devices}\x20 operators  http://{}\n\
          {operators}{kafka_line}{sql_line}\x20 console    {}   (single-use sign-in link)\n\
          \x20 data       {dir}\ntry\n\x20 mosquitto_pub -h {host} -p {port} -V 5 -q 1 -i lamp-1 -t \
-         devices/lamp-1/telemetry -m '{{\"lit\":true}}'\n\x20 holdfast device telemetry lamp-1 --dir {}",
+         {topic} -m '{{\"lit\":true}}'\n\x20 holdfast device telemetry lamp-1 --dir {}{printed}",
         node.mqtt,
         node.ws,
         node.http,

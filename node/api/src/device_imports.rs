@@ -25,6 +25,9 @@ pub struct DeviceRecord {
     /// The gateway device that may act for this device.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub gateway: Option<String>,
+    /// The profile that maps the device's own topics.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub profile: Option<String>,
     /// `keys`, `password`, `thumbprints` or `authority`. Not needed if a key, a password or a thumbprint is given.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub credentials: Option<String>,

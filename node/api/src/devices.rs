@@ -18,11 +18,16 @@ pub struct DeviceUpdateBody {
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub gateway: Option<Option<DeviceId>>,
+    /// The name of the profile that maps the device's own topics. Null removes it. If it is omitted, also from a PUT,
+    /// it is unchanged. A change ends the device's connection.
+    #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub profile: Option<Option<String>>,
 }
 
 /// Distinguishes null, which clears the field, from an omitted field, which leaves it unchanged.
-fn present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Option<DeviceId>>, D::Error> {
-    Option::<DeviceId>::deserialize(deserializer).map(Some)
+fn present<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<Option<Option<T>>, D::Error> {
+    Option::<T>::deserialize(deserializer).map(Some)
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize, ToSchema)]
@@ -51,6 +56,8 @@ pub struct DeviceResource {
     pub automatic: bool,
     /// The gateway device that may act for this device, or null.
     pub gateway: Option<String>,
+    /// The profile that maps the device's own topics, or null.
+    pub profile: Option<String>,
     /// How the device authenticates: `none`, `keys`, `thumbprints`, `authority`, `issued` or `revoked`.
     pub credentials: String,
     /// The enrollment group through which the device registered itself; null if it was registered otherwise.

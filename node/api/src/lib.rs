@@ -49,6 +49,7 @@ pub mod node;
 pub mod oidc;
 pub mod policies;
 pub mod problem;
+pub mod profiles;
 pub mod query;
 pub mod rejections;
 pub mod restore;

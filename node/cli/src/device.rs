@@ -66,7 +66,9 @@ pub struct ConditionalDeviceArgs {
 #[derive(Subcommand, Clone, Debug)]
 pub enum DeviceCommand {
     /// Register a new device
-    #[command(after_help = "Example:\n  holdfast device create lamp-1 --dir /tmp/hf")]
+    #[command(
+        after_help = "Example:\n  holdfast device create lamp-1 --dir /tmp/hf\n  holdfast device create plug-1 --profile tasmota"
+    )]
     Create {
         #[command(flatten)]
         one: DeviceArgs,
@@ -76,6 +78,9 @@ pub enum DeviceCommand {
         /// Gateway device that may act for this device
         #[arg(long, value_name = "ID")]
         gateway: Option<String>,
+        /// Profile that maps the device's own topics, such as tasmota; see `holdfast profile list`
+        #[arg(long, value_name = "NAME", value_parser = crate::value_parsers::trimmed)]
+        profile: Option<String>,
     },
     /// Show a device
     #[command(after_help = "Example:\n  holdfast device show lamp-1 --output json")]
@@ -111,7 +116,7 @@ pub enum DeviceCommand {
         #[command(flatten)]
         device: ConditionalDeviceArgs,
         /// Whether the device may connect
-        #[arg(long, value_enum, required_unless_present_any = ["gateway", "no_gateway"])]
+        #[arg(long, value_enum, required_unless_present_any = ["gateway", "no_gateway", "profile", "no_profile"])]
         status: Option<StatusArg>,
         /// Gateway device that may act for this device
         #[arg(long, value_name = "ID", conflicts_with = "no_gateway")]
@@ -119,6 +124,12 @@ pub enum DeviceCommand {
         /// Remove the gateway device
         #[arg(long)]
         no_gateway: bool,
+        /// Profile that maps the device's own topics; a change ends its connection
+        #[arg(long, value_name = "NAME", conflicts_with = "no_profile", value_parser = crate::value_parsers::trimmed)]
+        profile: Option<String>,
+        /// Remove the profile
+        #[arg(long)]
+        no_profile: bool,
     },
     /// Delete a device with its twin and telemetry
     #[command(after_help = "Example:\n  holdfast device delete lamp-1\n  holdfast device delete lamp-1 --erase")]
@@ -199,7 +210,8 @@ pub enum DeviceCommand {
     /// Queue a message for a device, whether it is connected or not
     #[command(
         after_help = "Example:\n  holdfast device send lamp-1 --payload '{\"blink\": 3}' --ttl 10m --property \
-             urgent=yes\n  holdfast device send lamp-1 --file firmware-note.txt --message-id note-7"
+             urgent=yes\n  holdfast device send lamp-1 --file firmware-note.txt --message-id note-7\n  \
+             holdfast device send plug-1 --name POWER --payload ON"
     )]
     Send(messages::SendMessageArgs),
     /// Show and change the message queue, dead letters and feedback of a device
@@ -220,11 +232,17 @@ pub async fn run(command: DeviceCommand, format: Format) -> Result<(), CliError>
         _ => format.plain()?,
     };
     match command {
-        DeviceCommand::Create { one, status, gateway } => {
+        DeviceCommand::Create {
+            one,
+            status,
+            gateway,
+            profile,
+        } => {
             let client = client(&one.target)?;
             let body = DeviceUpdateBody {
                 status: Some(status.into()),
                 gateway: Some(parse_gateway(gateway)?),
+                profile: profile.map(Some),
             };
             show_device(output, &client.create_device(&one.id, &body).await?.raw);
         }
@@ -237,11 +255,14 @@ pub async fn run(command: DeviceCommand, format: Format) -> Result<(), CliError>
             status,
             gateway,
             no_gateway,
+            profile,
+            no_profile,
         } => {
             let gateway = parse_gateway(gateway)?;
             let patch = DeviceUpdateBody {
                 status: status.map(Into::into),
                 gateway: (gateway.is_some() || no_gateway).then_some(gateway),
+                profile: (profile.is_some() || no_profile).then_some(profile),
             };
             update(device, patch, output).await?;
         }
@@ -326,7 +347,7 @@ fn parse_gateway(gateway: Option<String>) -> Result<Option<DeviceId>, CliError> 
 fn status_patch(status: RegistrationStatus) -> DeviceUpdateBody {
     DeviceUpdateBody {
         status: Some(status),
-        gateway: None,
+        ..DeviceUpdateBody::default()
     }
 }
 

@@ -95,7 +95,17 @@ fn row(part: &FeedPartView) -> Vec<String> {
 }
 
 impl FeedTailArgs {
-    async fn run(self, output: OutputMode) -> Result<(), CliError> {
+    pub(crate) fn telemetry(from: String, target: ClusterTarget) -> Self {
+        Self {
+            topic: FeedTopicArg::Telemetry,
+            from,
+            shard: None,
+            count: None,
+            target,
+        }
+    }
+
+    pub(crate) async fn run(self, output: OutputMode) -> Result<(), CliError> {
         let client = &client(&self.target)?;
         let topic = self.topic.name();
         let shard_count = client.get_feed(topic).await?.body.parts.len();

@@ -15,6 +15,7 @@ pub const TOPICS: &[(&str, &[&str])] = &[
         "Devices and firmware",
         &[
             "device",
+            "profile",
             "model",
             "decoder",
             "enrollment",

@@ -30,6 +30,7 @@ mod default_target;
 mod delivery;
 pub mod demo;
 mod destination;
+pub mod dev_profile;
 mod device;
 mod edge;
 mod enrollment;
@@ -52,6 +53,7 @@ mod pages;
 pub mod planted;
 mod policy;
 mod probe;
+mod profile;
 mod remote_cluster;
 mod retention;
 mod root_key;
@@ -207,6 +209,9 @@ enum CliCommand {
         after_help = "Example:\n  holdfast decoder put sensors --where \"stream = 'cbor'\" --format cbor"
     )]
     Decoder(decoder::DecoderCommand),
+    /// Manage profiles, which map the topics of existing devices
+    #[command(subcommand, after_help = "Example:\n  holdfast profile list")]
+    Profile(profile::ProfileCommand),
     /// Show the metered usage of all tenants or of one, and find chatty devices
     #[command(after_help = "Example:\n  holdfast usage --from -30d --by tenant --output csv")]
     Usage(usage::UsageArgs),
@@ -460,6 +465,7 @@ fn dispatch(cli: Cli, program: NodeEntryPoints) -> Result<u8, CliError> {
         CliCommand::Dashboard(command) => block_on(dashboard::run(command, output)),
         CliCommand::Slo(command) => block_on(slo::run(command, output)),
         CliCommand::Decoder(command) => block_on(decoder::run(command, output)),
+        CliCommand::Profile(command) => block_on(profile::run(command, output)),
         CliCommand::Table(command) => block_on(table::run(command, output)),
         CliCommand::Alarm(command) => block_on(alarm::run(command, output)),
         CliCommand::Delivery(command) => block_on(delivery::run(command, output)),

@@ -12,6 +12,7 @@ use node_api::messages::{
     FeedbackItem, FeedbackList, MessageBody, MessageItem, MessageList, MessageStored, ReplayBody,
 };
 use node_api::telemetry::PropertyValues;
+use node_profiles::NAME_PROPERTY;
 use serde_json::json;
 
 use super::device::{client, display_payload, show_device, DeviceArgs};
@@ -22,8 +23,17 @@ use super::output::{self, OutputMode};
 pub struct SendMessageArgs {
     #[command(flatten)]
     one: DeviceArgs,
+    /// Name of the command, from which the device's profile builds the topic; sent as the property hf-name
+    #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    name: Option<String>,
     /// Payload as text
-    #[arg(long, value_name = "TEXT", conflicts_with = "file", required_unless_present = "file")]
+    #[arg(
+        long,
+        value_name = "TEXT",
+        conflicts_with = "file",
+        required_unless_present = "file",
+        allow_negative_numbers = true
+    )]
     payload: Option<String>,
     /// Read the payload from a file instead
     #[arg(long, value_name = "FILE")]
@@ -113,11 +123,15 @@ pub async fn send(send: SendMessageArgs, output: OutputMode) -> Result<(), CliEr
     };
     let is_json = serde_json::from_slice::<serde::de::IgnoredAny>(&bytes).is_ok();
     let content_type = send.content_type.or(is_json.then(|| "application/json".to_owned()));
+    let mut properties = group_properties(send.properties);
+    if let Some(name) = send.name {
+        properties.insert(NAME_PROPERTY.to_owned(), PropertyValues::Many(vec![name]));
+    }
     let body = MessageBody {
         payload: None,
         // Sent as bytes so that the device receives the payload unchanged.
         payload_base64: Some(STANDARD.encode(bytes)),
-        properties: group_properties(send.properties),
+        properties,
         content_type,
         ttl_secs: send.ttl,
         message_id: send.message_id,

@@ -126,7 +126,7 @@ pub fn render_full_table(header: &[&str], mut rows: Vec<Vec<String>>, width: Opt
 }
 
 /// Cells hold text from devices, which must not move the cursor or change the terminal.
-fn escape_controls(cell: &mut String) {
+pub(crate) fn escape_controls(cell: &mut String) {
     let is_unsafe = |c: char| c.is_control() && c != '\n';
     if cell.contains(is_unsafe) {
         let escaped = |c: char| {

@@ -29,7 +29,7 @@ pub struct NodeArgs {
 
 #[derive(clap::Args, Debug)]
 #[command(
-    after_help = "Example:\n  holdfast dev\n  holdfast dev --data ./holdfast-dev --base-port 20000\n\n\
+    after_help = "Example:\n  holdfast dev\n  holdfast dev --data ./holdfast-dev --base-port 20000\n  holdfast dev --profile generic\n\n\
          Without --data, all data is deleted on exit."
 )]
 pub struct DevArgs {
@@ -46,6 +46,10 @@ pub struct DevArgs {
     /// Override the HTTP listen address, such as 127.0.0.1:8080
     #[arg(long, value_name = "ADDRESS")]
     pub http: Option<SocketAddr>,
+    /// Register every unknown MQTT client with this profile, whatever its client id and login, and print what it
+    /// publishes; generic stores everything
+    #[arg(long, value_name = "NAME", value_parser = crate::value_parsers::trimmed)]
+    pub profile: Option<String>,
     /// Allow drills to inject faults (`holdfast chaos`)
     #[arg(long)]
     pub allow_drills: bool,

@@ -146,6 +146,7 @@ fn from_response(response: &ErrorResponse) -> CliError {
         503 if response.is("archive-unavailable") => {
             (Exit::Unavailable, "it is safe to retry; see `holdfast archive status`")
         }
+        404 | 409 if response.is("profile-not-found") || response.is("profile-in-use") => (Exit::BadInput, ""),
         404 if response.is("edge-not-found") => (Exit::BadInput, "`holdfast edge list` shows the edges"),
         404 | 409 if response.is("stamp-not-found") || response.is("confirmation-required") => (Exit::BadInput, ""),
         421 => (

@@ -363,6 +363,8 @@ pub struct LogSection {
 #[derive(Clone, Debug)]
 pub struct DevicesSection {
     pub auto_register: bool,
+    /// Not a key: `holdfast dev --profile` sets it.
+    pub self_registration_profile: Option<String>,
 }
 
 /// Fault injection settings.

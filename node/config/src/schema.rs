@@ -92,6 +92,7 @@ pub fn read(reader: &mut ConfigReader<'_>, file: &Path) -> NodeConfig {
         log: log(reader),
         devices: DevicesSection {
             auto_register: reader.boolean("devices", "auto_register", false),
+            self_registration_profile: None,
         },
         chaos: Chaos {
             allow_drills: reader.boolean("chaos", "allow_drills", false),

@@ -224,6 +224,8 @@ impl HttpRequestContext {
     /// Wraps the command with the caller's identity if it must be audited.
     pub fn audited(&self, command: Command) -> Command {
         match command {
+            // An import has one record for all the devices that it creates.
+            command if matches!(command.without_audit(), Command::CreateDevice(_)) => command,
             Command::PutDevice { .. }
             | Command::PatchDevice { .. }
             | Command::WithAssignment { .. }

@@ -127,6 +127,7 @@ async fn record(
                     view.status
                 });
                 record.gateway = view.gateway.as_ref().map(ToString::to_string);
+                record.profile = view.profile_name().map(str::to_owned);
             }
             InExport::Twin => {
                 record.tags = document(TwinSection::Tags).transpose()?;

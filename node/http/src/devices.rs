@@ -2,7 +2,7 @@
 
 use actix_web::http::header::ETAG;
 use actix_web::{web, HttpResponse};
-use actors::device::{Command, CommandResponse, DeviceView, Precondition, Refusal, TwinView};
+use actors::device::{AssignmentChange, Command, CommandResponse, DeviceView, Precondition, Refusal, TwinView};
 use actors::expr::Expr;
 use actors::id::{DeviceId, DeviceKey, ShardId};
 use actors::level::Level;
@@ -18,7 +18,7 @@ use super::context::{params, unexpected_reply, HttpRequestContext};
 use super::etag::{self, IfMatchHeader};
 use super::problem::{AccessKind, HttpProblem, ProblemKind};
 use super::respond::{limit, receipt};
-use super::{backups, cursor, erasures};
+use super::{backups, cursor, erasures, profiles};
 
 /// Default page size.
 const LIMIT_DEFAULT: u32 = 100;
@@ -34,6 +34,7 @@ pub(super) fn device_resource(view: &DeviceView, shard: ShardId) -> DeviceResour
         updated_at: rfc3339::text(view.updated_at),
         automatic: view.automatic,
         gateway: view.gateway.as_ref().map(ToString::to_string),
+        profile: view.profile_name().map(str::to_owned),
         credentials: view.credentials.name().to_owned(),
         enrollment: view.enrolled.as_ref().map(|enrolled| enrolled.group.clone()),
         connection: connection_state(view),
@@ -86,11 +87,15 @@ pub async fn put(
     } else {
         body.object(&[JSON])?
     };
-    let put = |condition| Command::PutDevice {
-        status: body.status.unwrap_or_default(),
-        condition,
-        gateway: body.gateway.clone().flatten(),
-        credentials: None,
+    let assignment = assignment(&context, &body).await?;
+    let put = |condition| {
+        let command = Command::PutDevice {
+            status: body.status.unwrap_or_default(),
+            condition,
+            gateway: body.gateway.clone().flatten(),
+            credentials: None,
+        };
+        command.with_assignment(assignment.clone())
     };
     let (reply, created) = match put_condition(&context)? {
         Precondition::None => create_or_replace(&context, &device, put).await?,
@@ -109,6 +114,21 @@ pub async fn put(
         response.insert_header(("Location", context.request.path().to_owned()));
     }
     device_response(&context, &device, response, reply)
+}
+
+async fn assignment(context: &HttpRequestContext, body: &DeviceUpdateBody) -> Result<AssignmentChange, HttpProblem> {
+    let mut change = AssignmentChange::default();
+    match &body.profile {
+        Some(Some(name)) => {
+            profiles::prepare_assignment(context, &[name.as_str()]).await?;
+            profiles::check_known(context, name)?;
+            change.profile = Some(Some(name.as_str().into()));
+        }
+        // Below the level, no device has a profile.
+        Some(None) if context.app.backend.level() >= Level::PROFILES => change.profile = Some(None),
+        Some(None) | None => {}
+    }
+    Ok(change)
 }
 
 /// Creates or replaces a device and returns whether it was created. Creation is tried first and fails without side
@@ -195,12 +215,14 @@ pub async fn patch(
 ) -> Result<HttpResponse, HttpProblem> {
     let device = context.device(&id)?;
     let body: DeviceUpdateBody = body.object(&[MERGE_PATCH, JSON])?;
+    let assignment = assignment(&context, &body).await?;
     let command = Command::PatchDevice {
         status: body.status,
         condition: if_match(&context)?,
         gateway: body.gateway,
         credentials: None,
     };
+    let command = command.with_assignment(assignment);
     let reply = context.call(&device, command, AccessKind::Write).await?;
     device_response(&context, &device, HttpResponse::Ok(), reply)
 }

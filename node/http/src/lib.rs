@@ -83,6 +83,7 @@ mod policies;
 mod prefixed_stream;
 mod probes;
 pub mod problem;
+mod profiles;
 mod query;
 mod rate_limit;
 mod rejected_requests;

@@ -117,6 +117,7 @@ kinds! {
     DeviceDisabled = 409 "device-disabled" "The device is disabled";
     Conflict = 409 "conflict" "The device's state does not allow this";
     Managed = 409 "managed" "A configuration manages this setting";
+    ProfileInUse = 409 "profile-in-use" "Devices have this profile";
     MessageIdTaken = 409 "message-id-taken" "Another message has this id";
     ClusterConflict = 409 "cluster-conflict" "The cluster's state does not allow this";
     LeasesFull = 409 "leases-full" "The node's limit on fault leases is reached";

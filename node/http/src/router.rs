@@ -3,6 +3,7 @@
 
 use super::azure::provisioning::{groups, individuals, registrations};
 use super::device_trace;
+use super::profiles;
 use super::rate_limit::RouteLimit;
 use super::{device_csv, device_files};
 use actix_web::body::BoxBody;
@@ -226,6 +227,13 @@ resources! { ApiPaths describes API, api, "/api",
         delete Token(TwinsWrite) => decoders::delete
     }
     "/v1/decoders/{name}/test" { get Token(DevicesRead) => decoders::test }
+    "/v1/profiles" { get Token(DevicesRead) => profiles::list }
+    "/v1/profiles/{name}" {
+        get Token(DevicesRead) => profiles::get,
+        put Token(DevicesWrite) => profiles::put,
+        delete Token(DevicesWrite) => profiles::delete
+    }
+    "/v1/profile-tests" { post Token(DevicesRead) => profiles::test }
     "/v1/usage" { get Token(DevicesRead) => usage::get }
     "/v1/usage/chatty" { get Token(DevicesRead) => usage::chatty }
     "/v1/usage/forecast" { get Token(DevicesRead) => usage::forecast }

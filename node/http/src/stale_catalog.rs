@@ -32,7 +32,7 @@ const SESSION_PATH: &str = "/api/v1/session";
 const FAULT_LEASES_PATH: &str = "/api/v1/chaos/leases";
 
 /// Collections below `/api/v1/` whose items are in the catalog.
-const CATALOG_COLLECTIONS: [&str; 16] = [
+const CATALOG_COLLECTIONS: [&str; 17] = [
     "artifacts",
     "configurations",
     "dashboards",
@@ -42,6 +42,7 @@ const CATALOG_COLLECTIONS: [&str; 16] = [
     "jobs",
     "models",
     "policies",
+    "profiles",
     "retention-policies",
     "routes",
     "rules",

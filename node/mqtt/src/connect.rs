@@ -19,6 +19,7 @@ use super::shared::GatewayContext;
 use super::socket::{PacketFrame, Socket};
 
 /// The contents of a CONNECT of any protocol version.
+#[derive(Clone)]
 pub(super) struct MqttConnectRequest {
     pub(super) client_id: ByteString,
     pub(super) clean_start: bool,
@@ -36,6 +37,7 @@ pub(super) struct MqttConnectRequest {
 }
 
 /// A will is stored once, whatever its QoS.
+#[derive(Clone)]
 pub(super) struct WillRequest {
     pub(super) topic: ByteString,
     pub(super) payload: bytes::Bytes,

@@ -32,6 +32,8 @@ pub struct GatewayContext {
     pub authenticator: Authenticator,
     /// Handles device self-registration; `None` if provisioning is disabled.
     pub registrar: Option<Arc<Registrar>>,
+    /// See [`crate::listener::GatewayConfig::self_registration_profile`].
+    pub self_registration_profile: Option<String>,
     /// Serves firmware images; `None` if unavailable.
     pub images: Option<Arc<ImageServer>>,
     pub registry: Arc<Registry>,
@@ -103,6 +105,7 @@ impl GatewayContext {
             registrar,
             images,
             registry,
+            self_registration_profile: None,
             amqp: OnceLock::new(),
             ws_origins,
             proxies,

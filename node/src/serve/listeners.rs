@@ -73,6 +73,7 @@ pub fn gateway_config(
         },
         policy,
         registrar: dependencies.registrar,
+        self_registration_profile: config.devices.self_registration_profile.clone(),
         images: Some(images),
         authenticator: Authenticator {
             mode: config.security.mode,

@@ -212,6 +212,7 @@ fn start_gateway(cluster: &Cluster, registry: Arc<Registry>) -> std::io::Result<
         ws_origins: Vec::new(),
         limits: MqttLimits::default(),
         policy: cluster.policy(),
+        self_registration_profile: None,
         authenticator: Authenticator {
             mode: SecurityMode::Development,
             hub: HubHosts {

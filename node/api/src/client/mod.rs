@@ -28,6 +28,7 @@ mod node;
 mod paging;
 mod path;
 mod policies;
+mod profiles;
 mod queries;
 mod response;
 mod restore;

@@ -74,8 +74,11 @@ impl DeviceListArgs {
                 output::table(&table.header(), table.shown());
             }
             (None, DeviceListItems::Devices(devices)) => {
-                let header = ["id", "status", "etag", "version", "shard", "connection"];
-                output::table(&header, devices.into_iter().map(device_row).collect());
+                let has_profiles = devices.iter().any(|device| device.profile.is_some());
+                let mut header = vec!["id", "status", "etag", "version", "shard", "connection"];
+                header.extend(has_profiles.then_some("profile"));
+                let rows = devices.into_iter().map(|device| device_row(device, has_profiles));
+                output::table(&header, rows.collect());
             }
             (None, DeviceListItems::Selected(_)) => {
                 let reason = "the items of the list are not devices".to_owned();
@@ -173,19 +176,21 @@ impl DeviceTable {
     }
 }
 
-fn device_row(device: DeviceResource) -> Vec<String> {
+fn device_row(device: DeviceResource, has_profile_column: bool) -> Vec<String> {
     let status = match device.status {
         RegistrationStatus::Enabled => "enabled",
         RegistrationStatus::Disabled => "disabled",
     };
-    vec![
+    let mut row = vec![
         device.id,
         status.to_owned(),
         device.etag,
         device.version.to_string(),
         device.shard.to_string(),
         device.connection.state,
-    ]
+    ];
+    row.extend(has_profile_column.then(|| device.profile.unwrap_or_default()));
+    row
 }
 
 /// One column per selected field. The id comes first unless it is selected explicitly.

@@ -190,12 +190,20 @@ pub fn format_event(event: &Value) -> String {
         .into_iter()
         .filter_map(|(name, value)| Some(format!("{name}={}", value.filter(|value| !value.is_empty())?)))
         .collect();
-    format!("{head}  {}", tail.join(" "))
+    let mut line = format!("{head}  {}", tail.join(" ")).replace('\n', "\\n");
+    output::escape_controls(&mut line);
+    line
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn text_from_a_device_neither_controls_the_terminal_nor_starts_a_line() {
+        let event = serde_json::json!({"kind": "telemetry", "device": "lamp-1", "body": "\u{1b}[2J\r\nON"});
+        assert!(format_event(&event).ends_with(r"body=\u{1b}[2J\r\nON"));
+    }
 
     #[test]
     fn event_is_formatted_as_one_line() {

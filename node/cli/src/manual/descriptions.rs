@@ -542,6 +542,10 @@ pub const PROSE: &[(&str, &str)] = &[
 ("model assign", "Applies to the devices that satisfy the condition now, and replaces an earlier assignment. With \
          --standing, a device has the model whenever it satisfies the condition, unless it has an explicit assignment \
          or a newer condition selects it. A model that a device announces takes precedence over both."),
+("profile put", "A profile maps a device's own topics to telemetry, twin, presence, messages and methods. A replaced \
+         profile also applies to connected devices. To adapt a built-in profile, save the output of `holdfast profile \
+         show` under another name."),
+("profile test", "Prints the first matching entry and what would be stored. A file and a built-in profile need no cluster."),
 ("decoder put", "Rules, series, routes, SQL and the console then see the fields of the selected messages. Stored bytes do \
          not change. CBOR and SenML with a content type need no decoder."),
 (

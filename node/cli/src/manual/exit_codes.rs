@@ -130,6 +130,8 @@ const EXIT_CODES: &[(&str, &str)] = &[
          denied; 69 no node is reachable, or the outcome is unknown (the message says which)"),
     ("slo", "0 success; 64 invalid command line; 65 rejected: invalid SLO, no such SLO, or permission denied; 69 no \
          node is reachable, or the outcome is unknown (the message says which)"),
+    ("profile", "0 success; 64 invalid command line; 65 rejected: invalid profile, no such profile, devices have it, \
+         or permission denied; 69 no node is reachable, or the outcome is unknown (the message says which)"),
     ("decoder", "0 success; 64 invalid command line; 65 rejected: invalid decoder, no such decoder, or permission \
          denied; 69 no node is reachable, or the outcome is unknown (the message says which)"),
     (

@@ -1,8 +1,8 @@
 //! Creates or updates one device or module of an import.
 
 use actors::device::{
-    Command, DeviceCredentials, NewDevice, Precondition, RegistrationStatus, SectionWrite, TwinSection, WriteMode,
-    WriteOrigin,
+    AssignmentChange, Command, DeviceCredentials, NewDevice, Precondition, RegistrationStatus, SectionWrite,
+    TwinSection, WriteMode, WriteOrigin,
 };
 use actors::id::{DeviceId, DeviceKey};
 use node_api::device_imports::{DeviceImportBody, DeviceRecord, IfExists, ImportOutcome};
@@ -15,7 +15,7 @@ use super::{device_id, is_registered};
 use crate::context::HttpRequestContext;
 use crate::credentials::read_with_etag;
 use crate::problem::{AccessKind, HttpProblem, ProblemKind};
-use crate::{definitions, twin};
+use crate::{definitions, profiles, twin};
 
 /// With a warning.
 pub type DeviceOutcome = Result<(ImportOutcome, Option<&'static str>), HttpProblem>;
@@ -32,6 +32,9 @@ impl DeviceImporter<'_> {
         let id = id.map_err(|error| HttpProblem::new(ProblemKind::BadDeviceId, format!("id: {error}")))?;
         let device = DeviceKey::new(self.context.tenant, id);
         let gateway = record.gateway.as_deref().map(|id| device_id("gateway", id));
+        if let Some(name) = &record.profile {
+            profiles::check_known(self.context, name)?;
+        }
         let sections = [
             (TwinSection::Tags, &record.tags),
             (TwinSection::Desired, &record.desired),
@@ -54,7 +57,7 @@ impl DeviceImporter<'_> {
             return Err(HttpProblem::new(ProblemKind::DeviceNotFound, detail));
         }
         let may_be_new = !record.must_exist && (record.password.is_none() || new.credentials.is_some());
-        if may_be_new && self.create(&device, new.clone()).await? {
+        if may_be_new && self.create(&device, record, new.clone()).await? {
             return Ok((ImportOutcome::Created, self.ca_warning(record)));
         }
         match self.options.if_exists.or(record.if_exists).unwrap_or_default() {
@@ -80,10 +83,11 @@ impl DeviceImporter<'_> {
     }
 
     /// Returns `false` if the device is already registered.
-    async fn create(&self, device: &DeviceKey, new: NewDevice) -> Result<bool, HttpProblem> {
+    async fn create(&self, device: &DeviceKey, record: &DeviceRecord, new: NewDevice) -> Result<bool, HttpProblem> {
+        let command = Command::CreateDevice(Box::new(new)).with_assignment(assignment(record));
         let created = match &self.dry_run {
-            Some(dry_run) => dry_run.create(self.context, device, new).await,
-            None => self.call(device, Command::CreateDevice(Box::new(new))).await,
+            Some(dry_run) => dry_run.create(self.context, device, command).await,
+            None => self.call(device, command).await,
         };
         match created {
             Ok(()) => Ok(true),
@@ -141,12 +145,13 @@ impl DeviceImporter<'_> {
                 CertificateUpdate::Replace | CertificateUpdate::Unchanged => {}
             }
         }
-        commands.push(Command::PatchDevice {
+        let patch = Command::PatchDevice {
             status: record.status,
             condition: Precondition::None,
             gateway: new.gateway.map(Some),
             credentials,
-        });
+        };
+        commands.push(patch.with_assignment(assignment(record)));
         if let Some(dry_run) = &self.dry_run {
             let existing = NewDevice {
                 status: RegistrationStatus::Enabled,
@@ -172,6 +177,13 @@ impl DeviceImporter<'_> {
         let has_certificates = record.certificates.as_ref().is_some_and(|list| !list.is_empty());
         (has_certificates && definitions::find::<DeviceCa>(self.context, DeviceCa::NAME).is_err())
             .then_some("the device cannot renew its certificate until the tenant has a CA; run `holdfast ca create`")
+    }
+}
+
+fn assignment(record: &DeviceRecord) -> AssignmentChange {
+    AssignmentChange {
+        profile: record.profile.as_deref().map(|name| Some(name.into())),
+        ..AssignmentChange::default()
     }
 }
 

@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
-use actors::device::{apply, decide, Command, DeviceState, NewDevice, Policy, Refusal};
+use actors::device::{apply, decide, Command, DeviceState, Policy, Refusal};
 use actors::id::{DeviceKey, MODULES_PER_DEVICE_MAX};
 use node_api::device_imports::EarlierDryRuns;
 use node_base::clock::now;
@@ -36,17 +36,17 @@ impl ImportDryRun {
         }
     }
 
-    /// Fails as `Command::CreateDevice` would.
+    /// Fails as `command`, which creates the device, would.
     pub async fn create(
         &self,
         context: &HttpRequestContext,
         device: &DeviceKey,
-        new: NewDevice,
+        command: Command,
     ) -> Result<(), HttpProblem> {
         if is_registered(context, device).await? {
             return Err(refused(Refusal::AlreadyRegistered));
         }
-        self.simulate(device, &[Command::CreateDevice(Box::new(new))])?;
+        self.simulate(device, &[command])?;
         let owner = device.device.owner().to_owned();
         let Some(parent) = device.parent() else {
             if let Some((max, remaining)) = &mut *self.quota.borrow_mut() {

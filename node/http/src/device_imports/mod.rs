@@ -26,8 +26,8 @@ use super::auth::require_permission;
 use super::body::JSON;
 use super::context::HttpRequestContext;
 use super::devices::remaining_device_quota;
-use super::large_body;
 use super::problem::{AccessKind, HttpProblem, ProblemKind};
+use super::{large_body, profiles};
 
 /// Per request.
 const CONCURRENT_DEVICES: usize = 256;
@@ -58,6 +58,8 @@ pub async fn post(context: HttpRequestContext, payload: web::Payload) -> Result<
             require_permission(&context.principal, Permission::TwinsWrite)?;
         }
     }
+    let named = records.iter().flatten().filter_map(|record| record.profile.as_deref());
+    profiles::prepare_assignment(&context, &Vec::from_iter(named)).await?;
     let dry_run = if body.dry_run {
         Some(ImportDryRun::new(&context, body.earlier.clone().unwrap_or_default()).await)
     } else {

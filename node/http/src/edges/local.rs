@@ -13,13 +13,14 @@ use crate::context::{HttpAppState, HttpRequestContext};
 use crate::problem::{HttpProblem, ProblemKind};
 
 /// Routes that change what upstream owns, or that need more than one node or tenant. Device actors reject the others.
-const UPSTREAM_ROUTES: [&str; 27] = [
+const UPSTREAM_ROUTES: [&str; 28] = [
     "/api/v1/test-runs/{id}",
     "/api/v1/models/{id}",
     "/api/v1/models/{id}/assign",
     "/api/v1/models/{id}/settings",
     "/api/v1/model-assignments/{id}",
     "/api/v1/decoders/{name}",
+    "/api/v1/profiles/{name}",
     "/api/v1/ca",
     "/api/v1/individual-enrollments/{id}",
     "/enrollments",

@@ -37,6 +37,7 @@ fn unreadable_text_is_an_error_instead_of_a_default() {
     check::<actors::edge::EdgeOptions>();
     check::<node_est::ca::DeviceCa>();
     check::<actors::payload::PayloadDecoder>();
+    check::<node_profile_catalog::ProfileSource>();
     check::<cluster::slo::Objective>();
 }
 
@@ -54,6 +55,7 @@ async fn unreadable_definitions_are_reported_and_can_be_replaced_or_deleted() {
             Some(500),
             Some(r#"{"title":"a","panels":[]}"#),
         ),
+        (Profile, "/profiles", None, Some(r#"{"source":"unmatched = 'store'"}"#)),
         (RetentionPolicy, "/retention-policies", Some(500), None),
         (DeviceCa, "", Some(500), None),
         (Table, "/tables", None, Some(r#"[{"limit":1}]"#)),
@@ -68,7 +70,7 @@ async fn unreadable_definitions_are_reported_and_can_be_replaced_or_deleted() {
             let text = server.get(&path).await.expect(status).text;
             assert!(text.contains("replace or delete it"), "{path}: {text}");
         }
-        if matches!(kind, Rule | Decoder | Dashboard | Table | Model) {
+        if matches!(kind, Rule | Decoder | Dashboard | Table | Model | Profile) {
             server.get(collection).await.expect(200);
         }
         if let Some(body) = replacement {
@@ -85,7 +87,16 @@ async fn unreadable_definitions_are_reported_and_can_be_replaced_or_deleted() {
 async fn stale_catalog_does_not_report_a_definition_as_missing() {
     let server = test_server();
     server.fake.behind.store(true, Ordering::Relaxed);
-    for collection in ["dashboards", "decoders", "models", "routes", "rules", "slos", "tables"] {
+    for collection in [
+        "dashboards",
+        "decoders",
+        "models",
+        "profiles",
+        "routes",
+        "rules",
+        "slos",
+        "tables",
+    ] {
         let path = format!("/{collection}/{NAME}");
         assert_eq!(server.get(&path).await.status, 503, "{path}");
     }

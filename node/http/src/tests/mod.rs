@@ -13,6 +13,7 @@ pub(crate) mod fake;
 mod isolation;
 mod methods;
 mod policies;
+mod profiles;
 mod registrations;
 mod series;
 mod session;

@@ -116,9 +116,11 @@ impl DeviceApi<'_> {
             Err(error) => return Err(error.into()),
         }
         let credentials = credentials_body(registration.credentials.as_deref(), key, keys?)?;
+        let profile = registration.assignment.as_ref().and_then(|it| it.profile.as_deref());
         let with_status = |status| DeviceUpdateBody {
             status: Some(status),
             gateway: Some(registration.gateway.clone()),
+            profile: profile.map(|name| Some(name.to_owned())),
         };
         let (disabled, restored) = (
             with_status(RegistrationStatus::Disabled),

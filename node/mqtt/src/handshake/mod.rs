@@ -10,6 +10,7 @@ mod identify;
 mod open_session;
 mod password;
 mod refusals;
+mod self_registration;
 mod will;
 
 use std::sync::Arc;
@@ -142,7 +143,13 @@ async fn respond(
     let applications = readers::authenticator(shared, &request).filter(|_| is_allowed);
     let opened = match applications {
         Some(applications) => Box::pin(attempt.open_unless_application(applications)).await,
-        None => Some(attempt.open().await),
+        None => Some(match attempt.register_unknown_client().await {
+            Ok(registered) => {
+                let request = registered.as_deref().unwrap_or(&request);
+                ConnectAttempt { request, ..attempt }.open().await
+            }
+            Err(rejection) => Err(rejection.into()),
+        }),
     };
     if let (Some(authenticator), None) = (applications, &opened) {
         let from = (peer.socket(), &mut socket.output);

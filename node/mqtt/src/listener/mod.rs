@@ -51,6 +51,8 @@ pub struct GatewayConfig {
     pub authenticator: Authenticator,
     /// Handles device self-registration, if enabled.
     pub registrar: Option<Arc<Registrar>>,
+    /// In development mode, the profile with which any unknown client is registered.
+    pub self_registration_profile: Option<String>,
     /// Serves firmware images, if available.
     pub images: Option<Arc<ImageServer>>,
     /// The registry into which the cluster delivers downlinks.
@@ -123,7 +125,7 @@ impl MqttGateway {
             listeners.push((listener, MqttTransport { tls, websocket }, rate_limiters));
         }
         let [address, ws_address, tls_address, wss_address] = bound;
-        let shared = Arc::new(GatewayContext::new(
+        let mut context = GatewayContext::new(
             config.limits,
             config.policy,
             devices,
@@ -131,7 +133,9 @@ impl MqttGateway {
             config.registry,
             (config.ws_origins, config.proxies),
             (config.gates, config.audit, config.images),
-        ));
+        );
+        context.self_registration_profile = config.self_registration_profile;
+        let shared = Arc::new(context);
         for (listener, transport, rate_limiters) in listeners {
             let acceptor = MqttAcceptor {
                 shared: shared.clone(),

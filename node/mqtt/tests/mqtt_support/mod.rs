@@ -70,6 +70,7 @@ pub fn with_images<F: Future<Output = ()>>(
             policy: policy.clone(),
             registrar: None,
             images,
+            self_registration_profile: None,
             authenticator: Authenticator {
                 mode: SecurityMode::Development,
                 hub: HubHosts {
