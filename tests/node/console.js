@@ -180,6 +180,7 @@ const scenarios = {
       ['regions', 'Regions'],
       ['edges', 'Edges'],
       ['models', 'Models'],
+      ['profiles', 'Profiles'],
       ['usage', 'Usage'],
       ['slos', 'SLOs'],
       ['dashboards', 'Dashboards'],

@@ -96,6 +96,7 @@ mod operator_tenants;
 mod operator_tokens;
 mod operator_tools;
 mod production_targets;
+mod profile_management;
 mod public_names;
 mod settings;
 mod sim_cli;

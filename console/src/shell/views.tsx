@@ -1,7 +1,7 @@
 /** The pages of the console, in the order and groups of the navigation. */
 
 import type { LucideIcon } from 'lucide-react';
-import { Bell, Boxes, Coins, Cpu, Database, DatabaseBackup, Eraser, FlaskConical, Globe, House, KeyRound, LayoutDashboard, ListChecks, Package, Router, Rows3, ScrollText, Server, Settings2, Shapes, ShieldCheck, SlidersHorizontal, Split, Target, Workflow } from 'lucide-react';
+import { Bell, Boxes, Coins, Cpu, Database, DatabaseBackup, Eraser, FlaskConical, Globe, House, KeyRound, LayoutDashboard, ListChecks, Package, Plug, Router, Rows3, ScrollText, Server, Settings2, Shapes, ShieldCheck, SlidersHorizontal, Split, Target, Workflow } from 'lucide-react';
 import type { ReactNode } from 'react';
 
 import { Access } from '../pages/access';
@@ -27,6 +27,7 @@ import { Home } from '../pages/home';
 import { Jobs, JobView } from '../pages/jobs';
 import { Models } from '../pages/models';
 import { NewJob } from '../pages/new-job';
+import { Profiles, ProfileView } from '../pages/profiles';
 import { Regions } from '../pages/regions';
 import { Routes, RouteView } from '../pages/routes';
 import { Rules, RuleView } from '../pages/rules';
@@ -55,6 +56,7 @@ export const VIEWS: ViewDefinition[] = [
   { group: 'Monitor', path: 'slos', label: 'SLOs', icon: Target, needs: 'devices:read', render: () => <Slos /> },
   { group: 'Fleet', path: 'devices', label: 'Devices', icon: Cpu, needs: 'devices:read', render: (id) => (id ? <Device id={id} /> : <Devices />) },
   { group: 'Fleet', path: 'models', label: 'Models', icon: Shapes, needs: 'devices:read', render: () => <Models /> },
+  { group: 'Fleet', path: 'profiles', label: 'Profiles', icon: Plug, needs: 'devices:read', render: (id) => (id ? <ProfileView name={id} /> : <Profiles />) },
   { group: 'Fleet', path: 'jobs', label: 'Jobs', icon: ListChecks, needs: 'devices:read', render: (id) => (id === 'new' ? <Permitted needs="twins:write"><NewJob /></Permitted> : id ? <JobView id={id} /> : <Jobs />) },
   { group: 'Fleet', path: 'firmware', label: 'Firmware', icon: Package, needs: 'devices:read', render: () => <Firmware /> },
   { group: 'Fleet', path: 'configurations', label: 'Configurations', icon: SlidersHorizontal, needs: 'devices:read', render: () => <Configurations /> },

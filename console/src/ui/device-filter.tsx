@@ -25,7 +25,7 @@ interface Suggestion {
   note?: string;
 }
 
-const NAMES = ['id', 'status', 'connected', 'model', 'gateway', 'enrolled'];
+const NAMES = ['id', 'status', 'connected', 'model', 'gateway', 'profile', 'enrolled'];
 const FIXED: Record<string, Suggestion[]> = {
   status: [{ text: "'enabled'" }, { text: "'disabled'" }],
 };

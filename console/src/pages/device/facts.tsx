@@ -2,14 +2,16 @@
 
 import type { ReactNode } from 'react';
 
-import { encodeSegment } from '../../api/client';
-import { useQuery } from '../../api/hooks';
+import { encodeSegment, request } from '../../api/client';
+import { refreshAll, useQuery } from '../../api/hooks';
 import { isObject } from '../../api/json';
 import type { Device, Models, Twin } from '../../api/types';
 import { plural, short } from '../../format';
 import { to } from '../../route';
-import { Badge, ErrorMessage, Panel, PropertyList, RelativeTime } from '../../ui/basics';
+import { usePermissions } from '../../session';
+import { Badge, DialogButton, ErrorMessage, FormDialog, formValue, Panel, PropertyList, RelativeTime } from '../../ui/basics';
 import { pick } from '../../ui/device-filter';
+import { ProfileField } from '../../ui/profile-field';
 
 type Property = [name: string, value: ReactNode];
 
@@ -78,6 +80,27 @@ function Firmware({ twin: { reported, desired } }: { twin: Twin }) {
   );
 }
 
+function DeviceProfile({ device: { id, profile } }: { device: Device }) {
+  const canWrite = usePermissions()('devices:write');
+  const save = (data: FormData) =>
+    request({ method: 'PATCH', path: `/api/v1/devices/${encodeSegment(id)}`, body: { profile: formValue(data, 'profile') || null } }).then(refreshAll);
+  return (
+    <>
+      {profile ? <a href={to(['profiles', profile])}>{profile}</a> : <span className="dim">none</span>}{' '}
+      {canWrite && (
+        <DialogButton className="quiet" label="Change">
+          {(close) => (
+            <FormDialog title={`Profile of ${id}`} submitLabel="Save" close={close} action={save}>
+              <ProfileField current={profile ?? ''} />
+              <p>A change ends the connection of the device.</p>
+            </FormDialog>
+          )}
+        </DialogButton>
+      )}
+    </>
+  );
+}
+
 export function Connection({ device }: { device: Device }) {
   const { id, connection, telemetry } = device;
   const isOn = connection.state === 'connected';
@@ -90,6 +113,7 @@ export function Connection({ device }: { device: Device }) {
           ['Last message', telemetry.last_at ? <RelativeTime key="last" at={telemetry.last_at} /> : <span key="none" className="dim">none</span>],
           ...optional('Protocol', connection.protocol && `${connection.protocol.replace('mqtt-', 'MQTT ')} on node ${connection.node ?? '–'}`),
           ...optional('Gateway', deviceLink(connection.via ?? device.gateway)),
+          ['Profile', <DeviceProfile key="profile" device={device} />],
           ['Credentials', device.credentials],
           ['Stored', plural(storedMessages(device), 'message')],
         ]}

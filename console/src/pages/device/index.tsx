@@ -34,7 +34,7 @@ const TABS: Tab[] = [
   { name: '', label: 'Overview', show: (device, alarms) => <Overview device={device} alarms={alarms} /> },
   { name: 'twin', label: 'Twin', show: (device) => <TwinSections device={device} /> },
   { name: 'telemetry', label: 'Telemetry', show: (device) => <Telemetry device={device} /> },
-  { name: 'messages', label: 'Messages', show: ({ id }) => <Messages id={id} /> },
+  { name: 'messages', label: 'Messages', show: ({ id, profile }) => <Messages id={id} hasProfile={Boolean(profile)} /> },
   { name: 'rejected', label: 'Rejected', show: ({ id }) => <RejectedMessages id={id} /> },
   { name: 'methods', label: 'Methods', needs: 'methods:invoke', show: (device) => <Methods device={device} /> },
   { name: 'alarms', label: 'Alarms', show: ({ id }, alarms) => <AlarmHistory id={id} alarms={alarms} /> },

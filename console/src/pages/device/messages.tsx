@@ -14,7 +14,9 @@ import { emptyText, Table } from '../../ui/table';
 
 const POLL_MS = 3_000;
 
-export function Messages({ id }: { id: string }) {
+const base64 = (text: string) => btoa(Array.from(new TextEncoder().encode(text), (byte) => String.fromCharCode(byte)).join(''));
+
+export function Messages({ id, hasProfile }: { id: string; hasProfile: boolean }) {
   const can = usePermissions();
   const path = `/api/v1/devices/${encodeSegment(id)}/messages`;
   const queued = useQuery<Page<Message>>({ path, query: { limit: 100 } }, POLL_MS);
@@ -96,10 +98,19 @@ export function Messages({ id }: { id: string }) {
           }}
           action={(data) => {
             const hours = Number(formValue(data, 'hours'));
-            const body = { payload: parseOrText(formValue(data, 'text')), ttl_secs: hours * 3_600 };
+            const [name, text] = [formValue(data, 'name'), formValue(data, 'text')];
+            const value = parseOrText(text);
+            // The firmware of such a device expects ON, not the JSON string "ON".
+            const payload = hasProfile && typeof value === 'string' ? { payload_base64: base64(text) } : { payload: value };
+            const body = { ...payload, ...(name && { properties: { 'hf-name': name } }), ttl_secs: hours * 3_600 };
             return request({ method: 'POST', path, body });
           }}
         >
+          {hasProfile && (
+            <Field label="Name" hint="The command, from which the profile builds the topic, such as POWER">
+              <input name="name" spellCheck={false} autoCapitalize="off" />
+            </Field>
+          )}
           <Field label="Payload" hint="JSON or plain text">
             <textarea name="text" required rows={4} spellCheck={false} />
           </Field>

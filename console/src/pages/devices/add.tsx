@@ -8,10 +8,11 @@ import type { DeviceImport } from '../../api/types';
 import { to } from '../../route';
 import { usePermissions } from '../../session';
 import { Checkbox, DialogButton, Field, FormDialog, formValue } from '../../ui/basics';
+import { ProfileField } from '../../ui/profile-field';
 
 async function register(data: FormData): Promise<void> {
-  const [id, tags, hasKeys] = [formValue(data, 'id'), formValue(data, 'tags'), data.has('keys')];
-  const body = { devices: [{ id, ...(tags && { tags: parseField('Tags', tags) }) }], generate_keys: hasKeys };
+  const [id, profile, tags, hasKeys] = [formValue(data, 'id'), formValue(data, 'profile'), formValue(data, 'tags'), data.has('keys')];
+  const body = { devices: [{ id, ...(profile && { profile }), ...(tags && { tags: parseField('Tags', tags) }) }], generate_keys: hasKeys };
   const [outcome] = (await request<DeviceImport>({ method: 'POST', path: '/api/v1/device-imports', body })).body.results;
   if (outcome?.result !== 'created') throw new Error(outcome?.error?.detail ?? `The device ${id} already exists.`);
   location.assign(to(['devices', id], { show: hasKeys && 'credentials' }));
@@ -26,6 +27,7 @@ export function AddDevice() {
           <Field label="Device ID">
             <input name="id" required spellCheck={false} autoCapitalize="off" />
           </Field>
+          <ProfileField />
           <Field label="Tags" hint="Optional JSON object">
             <textarea name="tags" rows={3} placeholder='{"site": "north"}' spellCheck={false} />
           </Field>
