@@ -21,7 +21,7 @@ const TIME_PROPERTIES: [&str; 3] = [DEVICE_TIME_PROPERTY, AZURE_BAG_TIME_PROPERT
 
 /// September 2001 to 2100. Other numbers in a payload are uptimes, counters or dates such as 20261226093000,
 /// and other dates come from a clock that was not set.
-const PLAUSIBLE_EPOCH_MS: Range<u64> = 1_000_000_000_000..4_102_444_800_000;
+pub(crate) const PLAUSIBLE_EPOCH_MS: Range<u64> = 1_000_000_000_000..4_102_444_800_000;
 
 /// The source of a message's event time.
 #[derive(Clone, Debug, PartialEq)]

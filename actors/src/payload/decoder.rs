@@ -160,7 +160,7 @@ impl DecoderSet {
         let configured = self.decoder_of(device, message).map(PayloadDecoder::format);
         configured
             .or_else(|| declared_format(message))
-            .or_else(|| is_through_profile(message).then(|| detected_format(&message.body)))
+            .or_else(|| is_through_profile(message).then(|| detected_format(message)))
             .unwrap_or(PayloadFormat::Json)
     }
 
@@ -191,9 +191,11 @@ impl DecoderSet {
 
 /// Devices with a profile mix JSON and text, and rarely send a content type. Native messages are never detected, so that
 /// stored ones keep their values.
-fn detected_format(bytes: &[u8]) -> PayloadFormat<'static> {
+fn detected_format(message: &TelemetryMessage) -> PayloadFormat<'static> {
+    let bytes = message.body.as_slice();
     match without_bom(bytes).trim_ascii_start() {
         _ if bytes.is_empty() => PayloadFormat::Json,
+        _ if super::thingsboard::is_thingsboard(message) => PayloadFormat::ThingsBoard,
         [b'{', ..] => PayloadFormat::Json,
         [b'[', ..] if is_json(bytes) => PayloadFormat::Json,
         _ if influx::is_from_telegraf(bytes) => PayloadFormat::Influx,

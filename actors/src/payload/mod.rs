@@ -17,6 +17,7 @@ pub mod sparkplug;
 #[cfg(test)]
 mod tests;
 mod text;
+mod thingsboard;
 
 use serde_json::Value as Json;
 
@@ -55,6 +56,8 @@ pub enum PayloadFormat<'a> {
     Influx,
     /// Selected only by [`sparkplug::CONTENT_TYPE`].
     Sparkplug,
+    /// Selected only by the topic.
+    ThingsBoard,
 }
 
 /// Why a payload could not be decoded.
@@ -88,6 +91,7 @@ impl PayloadFormat<'_> {
             Self::Text => "text",
             Self::Influx => "influx",
             Self::Sparkplug => "sparkplug",
+            Self::ThingsBoard => "thingsboard",
         }
     }
 
@@ -101,7 +105,7 @@ impl PayloadFormat<'_> {
 
     /// Whether a message is a *pack*: it has readings, each with its own time and component.
     pub fn has_readings(self) -> bool {
-        matches!(self, Self::Senml | Self::Influx | Self::Sparkplug)
+        matches!(self, Self::Senml | Self::Influx | Self::Sparkplug | Self::ThingsBoard)
     }
 
     pub fn is_json(self) -> bool {
@@ -118,6 +122,7 @@ impl PayloadFormat<'_> {
             Self::Text => text::decode(&message.body)?,
             Self::Influx => return influx::decode(message),
             Self::Sparkplug => return sparkplug::decode(message),
+            Self::ThingsBoard => return thingsboard::decode(message),
         };
         Ok(DecodedPayload {
             body,
@@ -132,6 +137,7 @@ impl PayloadFormat<'_> {
             Self::Json => Some(is_through_profile(message) && !message.body.is_empty() && !is_json(&message.body)),
             Self::Text => Some(text::read(&message.body).is_err()),
             Self::Sparkplug => sparkplug::is_undecodable(message),
+            Self::ThingsBoard => Some(!is_json(&message.body)),
             _ => None,
         }
     }
@@ -185,6 +191,9 @@ impl<'a> PayloadItem<'a> {
     pub fn get(self, steps: &[String]) -> Option<&'a Json> {
         match (self, steps) {
             (Self::Reading(_, pack), _) if !is_field_path(steps) => crate::expr::lookup(pack, steps),
+            (Self::Reading(_, sent), [first, ..]) if first == thingsboard::VALUES && sent.get(first).is_some() => {
+                crate::expr::lookup(sent, steps)
+            }
             (Self::Reading(reading, _), [name]) => reading.get(name).map(|(value, _)| value),
             _ => crate::expr::lookup(self.body(), steps),
         }
@@ -231,6 +240,8 @@ pub fn archived_pack(message: &TelemetryMessage, stored_at: Timestamp, decoded_j
     };
     let pack = if sparkplug::is_sparkplug(message) {
         sparkplug::decode(message).ok()
+    } else if thingsboard::is_thingsboard(message) {
+        thingsboard::decode(message).ok()
     } else {
         senml::decode(message, stored_at).ok().or_else(lines)
     };

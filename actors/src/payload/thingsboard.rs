@@ -1,0 +1,95 @@
+//! Decodes ThingsBoard's telemetry, `{"ts": …, "values": {…}}` or a list of objects, into one reading per object.
+//!
+//! Its SDKs send a list even for one reading, so the fields would otherwise be reachable only by an index.
+
+use serde_json::Value as Json;
+
+use super::{check_expansion, parse_json, without_bom, DecodedPayload, PayloadError, SenmlReading, ValueBudget};
+use crate::device::TelemetryMessage;
+use crate::event_time::PLAUSIBLE_EPOCH_MS;
+use crate::time::Timestamp;
+
+const TOPICS: [&str; 3] = ["v1/devices/me/telemetry", "v2/t", "v2/t/j"];
+pub(super) const VALUES: &str = "values";
+
+/// A flat object on the same topics is plain JSON.
+pub(super) fn is_thingsboard(message: &TelemetryMessage) -> bool {
+    let is_topic = |(name, topic): &(String, String)| name == super::TOPIC_PROPERTY && TOPICS.contains(&topic.as_str());
+    message.properties.iter().any(is_topic)
+        && match without_bom(&message.body).trim_ascii_start() {
+            [b'[', ..] => true,
+            [b'{', rest @ ..] => rest.windows(8).any(|text| text == b"\"values\""),
+            _ => false,
+        }
+}
+
+pub(super) fn decode(message: &TelemetryMessage) -> Result<DecodedPayload, PayloadError> {
+    let body = parse_json(&message.body)?;
+    let items = body.as_array().map_or(std::slice::from_ref(&body), Vec::as_slice);
+    ValueBudget::default().spend(items.len(), 1)?;
+    check_expansion(message, items.len()).map_err(PayloadError)?;
+    let reading = |item: &Json| match (time_of(&item["ts"]), &item[VALUES]) {
+        (time, values @ Json::Object(_)) if item.get("ts").is_some() => {
+            SenmlReading::new(time, None, values.clone(), false)
+        }
+        _ => SenmlReading::new(None, None, item.clone(), false),
+    };
+    let mut readings: Vec<_> = items.iter().filter(|item| item.is_object()).map(reading).collect();
+    readings.sort_by_key(|reading| (reading.time.is_none(), reading.time));
+    Ok(DecodedPayload { body, readings })
+}
+
+fn time_of(ts: &Json) -> Option<Timestamp> {
+    let at = Timestamp::from_number(ts.to_string().trim_matches('"'))?;
+    PLAUSIBLE_EPOCH_MS.contains(&at.0).then_some(at)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use serde_json::json;
+
+    use super::*;
+    use crate::payload::{DecoderSet, TOPIC_PROPERTY};
+
+    fn decoded(topic: &str, body: &str) -> Result<DecodedPayload, PayloadError> {
+        let message = TelemetryMessage {
+            properties: vec![(TOPIC_PROPERTY.to_owned(), topic.to_owned())],
+            body: body.into(),
+            ..TelemetryMessage::default()
+        };
+        DecoderSet::NONE.format_of("d", &message).decode(&message, Timestamp(0))
+    }
+
+    #[test]
+    fn every_form_has_the_same_fields() {
+        let timed = r#"{"ts":1795000000250,"values":{"t":1}}"#;
+        let at = Some(1_795_000_000_250);
+        for (body, expected) in [
+            (r#"{"t":1}"#.to_owned(), vec![(None, 1)]),
+            (r#"[{"t":1}]"#.to_owned(), vec![(None, 1)]),
+            (r#"{"t":1,"values":{"t":2}}"#.to_owned(), vec![(None, 1)]),
+            (r#"{"ts":5000,"values":{"t":1}}"#.to_owned(), vec![(None, 1)]),
+            (timed.to_owned(), vec![(at, 1)]),
+            (format!(r#"[{{"t":2}},7,{timed}]"#), vec![(at, 1), (None, 2)]),
+        ] {
+            let payload = decoded(TOPICS[0], &body).unwrap();
+            let found = payload
+                .items()
+                .map(|item| (item.time().map(|at| at.0), item.body()["t"].as_i64().unwrap()));
+            assert_eq!(Vec::from_iter(found), expected, "{body}");
+        }
+        let payload = decoded(TOPICS[0], timed).unwrap();
+        let as_sent = [VALUES.to_owned(), "t".to_owned()];
+        assert_eq!(payload.items().next().unwrap().get(&as_sent), Some(&json!(1)));
+        assert!(decoded("other", timed).unwrap().readings.is_empty());
+    }
+
+    proptest! {
+        #[test]
+        fn fuzzed_readings_are_objects(body in r#"\[((\{"ts":(-1|1e99|"x"|1795000000),"values":(\{\}|1)\}|\PC{0,3}),){0,3}1\]"#) {
+            let readings = decoded(TOPICS[0], &body).unwrap_or_default().readings;
+            prop_assert!(readings.iter().all(|reading| reading.body.is_object()));
+        }
+    }
+}
