@@ -51,6 +51,8 @@ pub enum ProfileSessionCommand {
     MarkAbsent { gateway: DeviceId },
     /// The gateway took this message but cannot send it yet, so the attempt does not count as a delivery.
     ReturnMessage { generation: u64, number: u64 },
+    /// Patches the reported properties for a webhook, which has no session.
+    Report { patch: String },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -72,7 +74,9 @@ impl ProfileSessionCommand {
             Self::Open { name, .. } if after.profile_name() == Some(&**name) => super::answer::session_opened(after),
             Self::OpenChild { .. } => super::answer::session_opened(after),
             Self::Identify(_) | Self::Open { .. } => after.profile_response(),
-            Self::Bind { .. } | Self::MarkAbsent { .. } | Self::ReturnMessage { .. } => CommandResponse::Done,
+            Self::Bind { .. } | Self::MarkAbsent { .. } | Self::ReturnMessage { .. } | Self::Report { .. } => {
+                CommandResponse::Done
+            }
         }
     }
 }

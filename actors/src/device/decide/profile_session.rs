@@ -30,6 +30,10 @@ impl DecisionContext<'_> {
                 let is_current = self.state.last_generation == *generation && self.state.profile_name().is_some();
                 Ok(Vec::from_iter(changed.filter(|_| is_current)))
             }
+            ProfileSessionCommand::Report { patch } => {
+                self.enabled()?;
+                Ok(self.report_events(patch)?.collect())
+            }
             ProfileSessionCommand::MarkAbsent { gateway } => self.mark_absent(gateway),
             ProfileSessionCommand::ReturnMessage { generation, number } => {
                 let queued = self.state.messages().queued(*number);
@@ -56,11 +60,15 @@ impl DecisionContext<'_> {
             .session
             .as_deref()
             .filter(|it| it.generation == *generation)?;
-        let write = SectionWrite::merge(TwinSection::Reported, patch.clone());
+        self.report_events(patch).ok()
+    }
+
+    fn report_events(&self, patch: &str) -> Result<impl Iterator<Item = Event>, Refusal> {
+        let write = SectionWrite::merge(TwinSection::Reported, patch.to_owned());
         let stored = self.state.twin.section(write.section).json.as_deref();
-        let json = apply_write(stored, &write, self.policy).ok()?;
+        let json = apply_write(stored, &write, self.policy)?;
         let changed = self.section_event(write.section, json);
-        Some([changed].into_iter().chain(self.buffer_twin_write(&write)))
+        Ok([changed].into_iter().chain(self.buffer_twin_write(&write)))
     }
 
     /// `change` gets the generation of the new session. It is not called for a retry.
