@@ -306,6 +306,7 @@ def repair_offline(cloud: Stamp, edge: Stamp) -> None:
 
 def lost_state(cloud: Stamp, edge: Stamp) -> None:
     """Damage takes the records of a raise, a clear and their actions, and leaves the devices."""
+    os.environ["HOLDFAST_STORAGE_FLUSH_INTERVAL"] = "10m"
     site, key = prepare(cloud, edge)
     assert site.store("bulk", [{"t": 90}]) < 300
     site.plug()
@@ -320,8 +321,9 @@ def lost_state(cloud: Stamp, edge: Stamp) -> None:
     assert site.store("bulk", [{"t": 20}]) < 300 and site.store("pump", [{"t": 90}]) < 300
     await_valve(edge, "closed")
     report([markers[1], *(noise(3000) for _ in range(20))])
-    edge.down()
-    edge.up()
+    # In one file, the reports separate the records from the devices. The last block of an earlier file has both.
+    edge.request("POST", "/api/v1/cluster/nodes/1/flush")
+    eventually("the state is flushed", lambda: any((data(edge) / "state").glob("*.sst")))
     edge.down()
     # Only the buffer keeps the space after the colon. The feed's copy can share a block with the devices.
     for marker in (f'": "{marker}'.encode() for marker in markers):
