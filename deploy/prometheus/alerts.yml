@@ -274,6 +274,14 @@ groups:
           summary: "{{ $value | humanizePercentage }} of the publishes to {{ $labels.job }} are rejected"
           runbook: docs/operations.md#holdfastrefusals
 
+      - alert: HoldfastProfileFallbacks
+        expr: sum by (job, tenant, profile, reason) (rate(holdfast_profile_fallbacks_total[15m])) > 0
+        for: 30m
+        labels: { severity: ticket }
+        annotations:
+          summary: "The profile {{ $labels.profile }} of tenant {{ $labels.tenant }} cannot map some messages"
+          runbook: docs/operations.md#holdfastprofilefallbacks
+
       - alert: HoldfastSlowAcknowledgements
         expr: |
           histogram_quantile(0.99, sum by (job, le) (rate(holdfast_mqtt_ack_seconds_bucket[5m]))) > 0.25

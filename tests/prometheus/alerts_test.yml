@@ -226,6 +226,22 @@ tests:
               summary: 5% of the publishes to holdfast are rejected
               runbook: docs/operations.md#holdfastrefusals
 
+  - name: a profile that keeps failing to map messages
+    interval: 1m
+    input_series:
+      - series: 'holdfast_profile_fallbacks_total{job="holdfast", tenant="t", profile="plug", reason="payload"}'
+        values: '0+1x50'
+      - series: 'holdfast_profile_fallbacks_total{job="holdfast", tenant="t", profile="lamp", reason="payload"}'
+        values: '0 1x49'
+    alert_rule_test:
+      - eval_time: 45m
+        alertname: HoldfastProfileFallbacks
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: holdfast, tenant: t, profile: plug, reason: payload }
+            exp_annotations:
+              summary: The profile plug of tenant t cannot map some messages
+              runbook: docs/operations.md#holdfastprofilefallbacks
+
   - name: a shard that has repeated leader elections
     interval: 15s
     input_series:

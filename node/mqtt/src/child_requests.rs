@@ -75,6 +75,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
     pub(super) fn subscriber(&self, filter: &str) -> Result<TargetChild, TopicError> {
         match self.dialect.check_filter(&self.key.device, filter) {
             Ok(()) => Ok(None),
+            Err(TopicError::Wildcard | TopicError::Foreign | TopicError::Unknown) if self.profile.is_some() => Ok(None),
             Err(TopicError::Foreign) if self.dialect.supports_child_topics() => {
                 let child = topic::owner(filter).ok_or(TopicError::Foreign)?;
                 topic::check_filter(&child, filter)?;
@@ -165,7 +166,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
                 connect_id: 0,
                 model: None,
             };
-            let mailbox = &self.session.mailbox;
+            let (mailbox, open) = (&self.session.mailbox, (open, self.profile.is_some()));
             Box::new(GatewayChildren::new(&self.shared, mailbox, &self.key, open))
         })
     }
@@ -372,7 +373,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
 
     /// The subscriptions that a publish to this topic must match.
     pub(super) fn subscriptions_to(&self, name: &str) -> &[SessionSubscription] {
-        let Some(children) = &self.children else {
+        let Some(children) = self.children.as_ref().filter(|_| self.profile.is_none()) else {
             return &self.subscriptions;
         };
         match topic::owner(name) {

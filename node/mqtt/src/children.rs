@@ -9,7 +9,9 @@ use std::num::NonZeroU16;
 use std::sync::Arc;
 use std::time::Instant;
 
-use actors::device::{CloseCause, Command, CommandResponse, Fence, OpenSession, Refusal, SessionSubscription};
+use actors::device::{
+    CloseCause, Command, CommandResponse, Fence, OpenSession, ProfileSessionCommand, Refusal, SessionSubscription,
+};
 use actors::id::{DeviceId, DeviceKey};
 use actors::ports::{CallError, CallReply, CallResult, ReplyTo};
 use rand::Rng;
@@ -24,6 +26,7 @@ use super::shared::GatewayContext;
 use super::{closer, metrics};
 
 mod messages;
+mod translated;
 
 /// The number that identifies the response to `OpenSession`.
 const OPENING: u64 = u64::MAX;
@@ -45,6 +48,8 @@ pub struct GatewayChildren {
     gateway: DeviceKey,
     /// The gateway device's connection parameters, which its children inherit.
     open: OpenSession,
+    /// A profile translates the topics, so the children share the gateway device's subscriptions.
+    is_translated: bool,
     channels: HashMap<DeviceId, SessionChannel>,
     children: HashMap<SessionChannel, GatewayChild>,
     /// Channels with pending or scheduled work.
@@ -68,6 +73,10 @@ struct GatewayChild {
     session: ChildSessionState,
     inflight: InFlightQueue,
     subscriptions: Vec<SessionSubscription>,
+    /// See [`GatewayChildren::is_translated`].
+    is_translated: bool,
+    /// The channel is removed once its commands have finished.
+    is_leaving: bool,
     /// Its cloud-to-device messages in flight on this connection.
     messages: MessageDeliveryState,
     announce_at: Option<Instant>,
@@ -92,6 +101,8 @@ enum ChildSessionState {
         pause: std::time::Duration,
         /// The same in each attempt.
         connect_id: u64,
+        /// The attempt was made for a request of the gateway device, and not only to receive downlinks.
+        is_heard: bool,
     },
     Open(SessionGuard),
 }
@@ -101,13 +112,14 @@ impl GatewayChildren {
         shared: &Arc<GatewayContext>,
         mailbox: &Arc<ConnectionMailbox>,
         gateway: &DeviceKey,
-        open: OpenSession,
+        (open, is_translated): (OpenSession, bool),
     ) -> Self {
         Self {
             shared: shared.clone(),
             mailbox: mailbox.clone(),
             gateway: gateway.clone(),
             open,
+            is_translated,
             channels: HashMap::new(),
             children: HashMap::new(),
             busy: BTreeSet::new(),
@@ -176,9 +188,10 @@ impl GatewayChildren {
                 &self.shared,
                 &self.mailbox,
                 DeviceKey::new(self.gateway.tenant, device.clone()),
+                self.is_translated,
             )
         });
-        child.last_used = self.uses;
+        (child.last_used, child.is_leaving) = (self.uses, false);
         child
     }
 
@@ -248,13 +261,17 @@ impl GatewayChildren {
 
     /// Submits all commands that are due.
     pub fn submit_due(&mut self, cadence: &SendCadence, now: Instant) {
-        let mut idle = Vec::new();
+        let (mut idle, mut left) = (Vec::new(), Vec::new());
         let mut opening = self.busy_children().filter(|child| child.is_opening()).count();
         for channel in &self.busy {
             let Some(child) = self.children.get_mut(channel) else {
                 idle.push(*channel);
                 continue;
             };
+            if child.is_leaving && child.inflight.is_empty() {
+                left.push(*channel);
+                continue;
+            }
             let needs_session = child.needs_session && opening < CONCURRENT_REOPENS_MAX;
             if matches!(child.session, ChildSessionState::Idle) && (needs_session || !child.inflight.is_empty()) {
                 child.start_opening();
@@ -269,6 +286,7 @@ impl GatewayChildren {
         for channel in idle {
             self.busy.remove(&channel);
         }
+        left.into_iter().for_each(|channel| self.remove(channel));
     }
 
     /// The next time that something is due, excluding cloud-to-device messages.
@@ -355,7 +373,12 @@ impl GatewayChildren {
 }
 
 impl GatewayChild {
-    fn new(shared: &Arc<GatewayContext>, mailbox: &Arc<ConnectionMailbox>, key: DeviceKey) -> Self {
+    fn new(
+        shared: &Arc<GatewayContext>,
+        mailbox: &Arc<ConnectionMailbox>,
+        key: DeviceKey,
+        is_translated: bool,
+    ) -> Self {
         let pause = RetryDelayRange {
             min: shared.limits.retry_min,
             max: shared.limits.retry_max,
@@ -367,6 +390,8 @@ impl GatewayChild {
             session: ChildSessionState::Idle,
             inflight: InFlightQueue::new(0, pause),
             subscriptions: Vec::new(),
+            is_translated,
+            is_leaving: false,
             messages: MessageDeliveryState::default(),
             announce_at: None,
             check_at: None,
@@ -383,6 +408,10 @@ impl GatewayChild {
         self.inflight.is_empty() && self.subscriptions.is_empty() && !is_needed
     }
 
+    fn is_subscribed(&self) -> bool {
+        self.is_translated || !self.subscriptions.is_empty()
+    }
+
     fn is_opening(&self) -> bool {
         matches!(self.session, ChildSessionState::Opening { .. })
     }
@@ -395,6 +424,7 @@ impl GatewayChild {
             retry_at: None,
             pause: self.shared.limits.retry_min,
             connect_id: rand::random(),
+            is_heard: false,
         };
     }
 
@@ -410,6 +440,7 @@ impl GatewayChild {
                 requested,
                 retry_at,
                 connect_id,
+                is_heard,
                 ..
             } => {
                 if *requested || retry_at.is_some_and(|at| now < at) {
@@ -420,7 +451,14 @@ impl GatewayChild {
                 let mut open = open.clone();
                 open.clean_start &= !self.was_open;
                 open.connect_id = *connect_id;
-                self.submit(channel, OPENING, 0, Command::OpenSession(Box::new(open)));
+                *is_heard = !self.inflight.is_empty();
+                let is_heard = *is_heard;
+                let command = if self.is_translated {
+                    ProfileSessionCommand::OpenChild { open, is_heard }.into()
+                } else {
+                    Command::OpenSession(Box::new(open))
+                };
+                self.submit(channel, OPENING, 0, command);
             }
             ChildSessionState::Open(guard) => {
                 let generation = guard.generation;
@@ -469,6 +507,7 @@ impl GatewayChild {
             requested,
             retry_at,
             pause,
+            is_heard,
             ..
         } = &mut self.session
         else {
@@ -499,6 +538,13 @@ impl GatewayChild {
         };
         self.shared.registry.remove(&self.key, &self.mailbox);
         match error {
+            // The child is absent or connected directly. A request that has arrived meanwhile opens its session.
+            CallError::Refused(Refusal::StaleSession { live, .. }) if !*is_heard => {
+                self.session = ChildSessionState::Idle;
+                self.is_leaving = live.is_none() && self.inflight.is_empty();
+                self.check_at = live.map(|_| now + self.shared.limits.child_check_interval);
+                Ok(())
+            }
             CallError::Refused(refusal) => {
                 self.session = ChildSessionState::Idle;
                 Err(refusal)
@@ -551,8 +597,7 @@ impl GatewayChild {
     /// Abandons the session. After a takeover, the device actor has already closed it.
     fn abandon_session(&mut self, taken_over: bool, now: Instant) {
         self.announce_at = None;
-        self.check_at =
-            (taken_over && !self.subscriptions.is_empty()).then(|| now + self.shared.limits.child_check_interval);
+        self.check_at = (taken_over && self.is_subscribed()).then(|| now + self.shared.limits.child_check_interval);
         if let ChildSessionState::Open(guard) = std::mem::replace(&mut self.session, ChildSessionState::Idle) {
             self.flush_settlements(guard.generation);
             guard.end((!taken_over).then_some(CloseCause::Abrupt));

@@ -34,6 +34,7 @@ use super::mailbox::{ConnectionStop, InFlightResponse, OWN_CHANNEL};
 use super::messages::{self, MessageDeliveryState};
 use super::methods::ConnectionMethodCalls;
 use super::oversized::OversizedPublish;
+use super::profile::ProfileConnection;
 use super::proto::{ClientPacket, MqttProtocol, OutgoingPublish};
 use super::reasons::{self, DisconnectCause, ProtocolViolation};
 use super::session::SessionGuard;
@@ -64,6 +65,8 @@ pub struct MqttConnection<S> {
     pub(super) quota_pause: Option<ReadThrottle>,
     pub(super) protocol: MqttProtocol,
     pub(super) dialect: Dialect,
+    /// Set if a profile translates the topics instead of `dialect`.
+    pub(super) profile: Option<Box<ProfileConnection>>,
     pub(super) socket: Socket<S>,
     pub(super) inflight: InFlightQueue,
     pub(super) qos2: Qos2Exchanges,
@@ -141,6 +144,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
             key: admitted.key,
             protocol: admitted.protocol,
             dialect: admitted.dialect,
+            profile: admitted.profile,
             valid_until: admitted.valid_for.map(|left| now + left),
             subscriptions: admitted.subscriptions,
             aliases: TopicAliases::default(),
@@ -178,6 +182,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
     /// state and most connections are idle.
     pub async fn run(mut self: Box<Self>) {
         self.wake_children();
+        self.resume_profile();
         self.catch_up();
         let end = self.serve().await;
         Box::pin(self.finish(end)).await;
@@ -201,6 +206,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
 
     fn step(&mut self) -> Result<(), DisconnectCause> {
         self.drain_mailbox()?;
+        self.step_profile()?;
         self.acknowledge_finished()?;
         self.read_packets()?;
         // Locally decided entries are already finished and may have blocked further reads.
@@ -311,8 +317,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
             DownlinkBody::TakenOver => self.session_lost(device, DisconnectCause::TakenOver),
             DownlinkBody::NotAuthorised => self.session_lost(device, DisconnectCause::NotAuthorised),
             DownlinkBody::DesiredChanged { json, version, .. } => {
-                if *device == self.key.device && !self.desired.changed(version) {
+                let has_gap = *device == self.key.device && !self.desired.changed(version);
+                if has_gap && (self.profile.is_none() || self.wants_desired()) {
                     return Err(DisconnectCause::Missed);
+                }
+                if self.profile.is_some() {
+                    self.on_mapped_desired(device, &json, version);
+                    return Ok(());
                 }
                 // A change that does not fit is dropped and counted. The client gets the entire section after its next
                 // acknowledgement.
@@ -346,6 +357,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
 
     /// Whether the client subscribed to changes of its desired properties.
     pub(super) fn wants_desired(&self) -> bool {
+        if let Some(profile) = &self.profile {
+            return profile.sends_desired() && !self.subscriptions.is_empty();
+        }
         let topic = self.dialect.desired(&self.key.device, 0);
         match_subscriptions(&self.subscriptions, &topic).is_some()
     }

@@ -119,6 +119,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         else {
             return;
         };
+        if view.id != self.key.device {
+            return self.send_mapped_twin(&view);
+        }
         let desired = &view.sections[TwinSection::Desired as usize];
         if desired.version < self.desired.received {
             // A change overtook the response. Older state must not be sent after it, so read again.
@@ -127,6 +130,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
                 .push_read(CompletionAction::Desired, Command::ReadTwin, self.now);
         }
         self.desired.read(desired.version);
+        if self.profile.is_some() {
+            return self.send_mapped_twin(&view);
+        }
         let replacement = SectionWrite::replace(TwinSection::Desired, desired.json.clone());
         let patch = desired_patch_json(&replacement, desired.version);
         let payload = self.dialect.desired_patch(patch, desired.version).into_bytes();
@@ -164,6 +170,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
     }
 
     fn persists_desired_version(&self) -> bool {
+        if let Some(profile) = &self.profile {
+            let is_acknowledged = self.subscriptions.iter().any(|it| it.qos == Qos::AtLeastOnce);
+            return self.expiry_secs > 0 && is_acknowledged && profile.sends_desired();
+        }
         let topic = self.dialect.desired(&self.key.device, 0);
         let grant = match_subscriptions(&self.subscriptions, &topic);
         let is_persistent = self.dialect == Dialect::Native && self.expiry_secs > 0;

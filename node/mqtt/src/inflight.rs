@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use actors::device::{Command, Fence, Refusal, RejectedMessage, SessionSubscription};
 use actors::ports::{CallError, CallResult};
+use rmqtt_codec::types::Publish;
 use rmqtt_codec::v5::{PublishAckReason, SubscribeAckReason};
 
 use super::child_requests::{CombinedAck, SubscriptionPart};
@@ -72,6 +73,13 @@ pub enum CompletionAction {
 }
 
 impl CompletionAction {
+    /// Acknowledges the publish, unless it has QoS 0.
+    pub fn acknowledging(publish: &Publish) -> Self {
+        publish
+            .packet_id
+            .map_or(Self::Nothing, |packet_id| Self::PubAck { packet_id })
+    }
+
     /// The packet ID that the client must not use for a publish until this entry is finished.
     pub fn publish_id(&self) -> Option<NonZeroU16> {
         match self {

@@ -35,6 +35,7 @@ mod pacer;
 mod peek;
 pub mod port;
 mod probe;
+mod profile;
 mod proto;
 mod publish;
 mod quota_check;

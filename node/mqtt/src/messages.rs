@@ -22,6 +22,7 @@ use super::connection::MqttConnection;
 use super::downlink::{match_subscriptions, SubscriptionMatch};
 use super::mailbox::{ConnectionMailbox, MessageFetchResult, SessionChannel, OWN_CHANNEL};
 use super::metrics;
+use super::profile::MessageRendering;
 use super::reasons::{self, DisconnectCause};
 use super::session::SessionGuard;
 use super::shared::GatewayContext;
@@ -34,6 +35,8 @@ const RETRY: Duration = Duration::from_millis(200);
 const NO_MEMORY_RETRY: Duration = Duration::from_secs(1);
 /// Accounting overhead of a message.
 const OVERHEAD_BYTES: usize = 512;
+/// More than the longest queue. Skipped messages may have expired, so the oldest are forgotten.
+const SKIPPED_MAX: usize = 1024;
 
 /// The part of a device's queue that a connection holds.
 #[derive(Debug, Default)]
@@ -58,6 +61,15 @@ pub(super) struct MessageDeliveryState {
     /// Number of those, from the front, whose commit is in flight.
     settling: usize,
     settle_at: Option<Instant>,
+    /// Set while messages that a profile could not send are left in the queue.
+    skipped: Option<Box<SkippedMessages>>,
+}
+
+#[derive(Debug, Default)]
+struct SkippedMessages {
+    numbers: VecDeque<u64>,
+    /// They are due again. Messages from before the next fetch are not sent, because they would overtake them.
+    is_revisited: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -91,6 +103,25 @@ impl MessageDeliveryState {
     /// A new subscription may match messages that were skipped before.
     pub(super) fn subscribed(&mut self) {
         self.blocked = false;
+    }
+
+    /// Leaves a fetched message in the queue until [`Self::revisit`]. Later messages may overtake it, because with a
+    /// profile they have other topics.
+    pub(super) fn skip(&mut self, number: u64) {
+        self.remove(number);
+        let numbers = &mut self.skipped.get_or_insert_default().numbers;
+        if numbers.len() >= SKIPPED_MAX {
+            numbers.pop_front();
+        }
+        numbers.push_back(number);
+    }
+
+    /// Fetches the skipped messages again, before any later ones.
+    pub(super) fn revisit(&mut self) {
+        if let Some(skipped) = &mut self.skipped {
+            skipped.is_revisited = true;
+            self.mark_available();
+        }
     }
 
     pub(super) fn is_ready(&self) -> bool {
@@ -173,7 +204,11 @@ impl MessageDeliveryState {
         };
         (self.waiting, self.fetching, self.fetch_at) = (false, Some(count), None);
         self.reserved = reserved;
-        let unacked = self.unacked.iter().map(|unacked| unacked.number);
+        if self.skipped.take_if(|skipped| skipped.is_revisited).is_some() {
+            self.last = 0;
+        }
+        let skipped = self.skipped.iter().flat_map(|skipped| &skipped.numbers).copied();
+        let unacked = self.unacked.iter().map(|unacked| unacked.number).chain(skipped);
         Some(TakeMessages {
             generation: session.generation,
             held: unacked.chain(self.settled.iter().map(|s| s.number)).collect(),
@@ -193,9 +228,14 @@ impl MessageDeliveryState {
 
     /// Takes the next message to send and releases its memory budget.
     pub(super) fn next_ready(&mut self, session: &mut SessionGuard) -> Option<(TakenMessage, CloudToDeviceMessage)> {
-        let (taken, message) = self.ready.pop_front()?;
-        session.release(cost(&message));
-        Some((taken, message))
+        loop {
+            let (taken, message) = self.ready.pop_front()?;
+            session.release(cost(&message));
+            if !self.skipped.as_ref().is_some_and(|skipped| skipped.is_revisited) {
+                return Some((taken, message));
+            }
+            self.remove(taken.number);
+        }
     }
 
     pub(super) fn taken(
@@ -391,13 +431,37 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         }
     }
 
-    fn send_message_of_child(&mut self, child: &DeviceId, taken: &TakenMessage, message: CloudToDeviceMessage) {
-        let topic = self.dialect.message(child, &message);
-        let grant = match_subscriptions(self.subscriptions_to(&topic), &topic);
-        let Some(grant) = grant else {
-            if let Some(children) = &mut self.children {
-                children.message_put_back(child, taken.number);
+    /// The topic of a message and the subscriptions that match it. A profile may also replace its body. `None` if the
+    /// message stays in the queue.
+    fn address_message(
+        &mut self,
+        device: &DeviceId,
+        number: u64,
+        message: &mut CloudToDeviceMessage,
+    ) -> Option<(String, SubscriptionMatch)> {
+        match self.render_message(device, message) {
+            Some(MessageRendering::Send(downlink, grant)) => {
+                message.body = downlink.payload;
+                return Some((downlink.topic, grant));
             }
+            Some(MessageRendering::Wait(reason)) => {
+                self.postpone_message(device, (number, &message.id), &reason);
+                return None;
+            }
+            None => {}
+        }
+        let topic = self.dialect.message(device, message);
+        let grant = match_subscriptions(self.subscriptions_to(&topic), &topic);
+        match &mut self.children {
+            _ if grant.is_some() => {}
+            Some(children) if *device != self.key.device => children.message_put_back(device, number),
+            _ => self.messages.put_back(number),
+        }
+        Some((topic, grant?))
+    }
+
+    fn send_message_of_child(&mut self, child: &DeviceId, taken: &TakenMessage, mut message: CloudToDeviceMessage) {
+        let Some((topic, grant)) = self.address_message(child, taken.number, &mut message) else {
             return;
         };
         let packet_id = id_for_child(child, taken.packet_id);
@@ -411,11 +475,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         }
     }
 
-    fn send_message(&mut self, taken: &TakenMessage, message: CloudToDeviceMessage) {
-        let topic = self.dialect.message(&self.key.device, &message);
-        let grant = match_subscriptions(&self.subscriptions, &topic);
-        let Some(grant) = grant else {
-            return self.messages.put_back(taken.number);
+    fn send_message(&mut self, taken: &TakenMessage, mut message: CloudToDeviceMessage) {
+        let own = self.key.device.clone();
+        let Some((topic, grant)) = self.address_message(&own, taken.number, &mut message) else {
+            return;
         };
         match self.write_message((taken, message), (topic, grant), taken.packet_id) {
             MessageWriteResult::AwaitingAck(packet_id) => self.messages.sent_as(taken.number, packet_id),

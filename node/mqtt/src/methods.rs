@@ -11,14 +11,13 @@ use actors::id::DeviceId;
 use actors::wire::topic;
 use cluster::api::{DeviceMethodResponse, MethodCall, MethodError, MethodReply, MethodResult, METHOD_BYTES_MAX};
 use rmqtt_codec::types::Publish;
-use rmqtt_codec::v5::{PublishAckReason, PublishProperties};
+use rmqtt_codec::v5::PublishProperties;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::connection::MqttConnection;
 use super::downlink::match_subscriptions;
-use super::inflight::{CompletionAction, InFlightOutcome};
 use super::metrics;
 use super::proto::OutgoingPublish;
 
@@ -112,11 +111,16 @@ impl ConnectionMethodCalls {
         }
     }
 
-    fn next_to_send(&mut self) -> Option<PendingMethodCall> {
+    /// With `is_numeric`, the request ID is a positive 31-bit integer, which some firmware requires.
+    fn next_to_send(&mut self, is_numeric: bool) -> Option<PendingMethodCall> {
         let calls = self.0.as_mut()?;
         let mut call = calls.waiting.pop_front()?;
         calls.count += 1;
-        call.rid = format!("{}-{}", call.generation, calls.count);
+        call.rid = if is_numeric {
+            (call.generation % 20_000 * 100_000 + calls.count % 100_000 + 1).to_string()
+        } else {
+            format!("{}-{}", call.generation, calls.count)
+        };
         Some(call)
     }
 
@@ -156,8 +160,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         {
             return;
         }
+        // The topic of a profile is checked when the call is rendered.
         let topic = self.dialect.method_call(device, &call.name, "0");
-        if match_subscriptions(self.subscriptions_to(&topic), &topic).is_none() {
+        if self.profile.is_none() && match_subscriptions(self.subscriptions_to(&topic), &topic).is_none() {
             return reply.send(Err(MethodError::NotSubscribed));
         }
         self.methods.enqueue(call, reply, self.now);
@@ -172,7 +177,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         let mut methods = std::mem::take(&mut self.methods);
         methods.retain_live(|device, generation| self.generation_of(device) == Some(generation));
         while !self.is_client_disconnected() && self.socket.output.len() < self.shared.limits.write_buffer_bytes_max {
-            let Some(call) = methods.next_to_send() else {
+            let Some(call) = methods.next_to_send(self.profile.is_some()) else {
                 break;
             };
             match self.send_call(&call) {
@@ -184,19 +189,26 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
     }
 
     fn send_call(&mut self, call: &PendingMethodCall) -> Result<(), MethodError> {
-        let topic = self.dialect.method_call(&call.device, &call.name, &call.rid);
-        let grant = match_subscriptions(self.subscriptions_to(&topic), &topic).ok_or(MethodError::NotSubscribed)?;
-        let properties = PublishProperties {
-            response_topic: Some(topic::method_response(&call.device, &call.rid).into()),
-            correlation_data: Some(call.rid.clone().into_bytes().into()),
-            content_type: Some("application/json".into()),
-            ..PublishProperties::default()
+        let rendered = self.render_method(&call.device, (&call.name, &call.rid), &call.payload);
+        let (topic, payload, properties) = match rendered.transpose()? {
+            Some(downlink) => (downlink.topic, downlink.payload, None),
+            None => {
+                let properties = PublishProperties {
+                    response_topic: Some(topic::method_response(&call.device, &call.rid).into()),
+                    correlation_data: Some(call.rid.clone().into_bytes().into()),
+                    content_type: Some("application/json".into()),
+                    ..PublishProperties::default()
+                };
+                let topic = self.dialect.method_call(&call.device, &call.name, &call.rid);
+                (topic, call.payload.clone().into_bytes(), Some(Box::new(properties)))
+            }
         };
+        let grant = match_subscriptions(self.subscriptions_to(&topic), &topic).ok_or(MethodError::NotSubscribed)?;
         let outgoing = OutgoingPublish {
             topic,
-            payload: call.payload.clone().into_bytes(),
+            payload,
             at_least_once: false,
-            properties: grant.properties(Some(Box::new(properties))),
+            properties: grant.properties(properties),
         };
         if self.protocol.publish(&mut self.socket.output, outgoing, None) {
             metrics::downlink("method");
@@ -215,22 +227,28 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         device: &DeviceId,
         (rid, status): (&str, Option<i32>),
     ) {
-        if let Some(packet_id) = publish.packet_id {
-            let after = CompletionAction::PubAck { packet_id };
-            self.inflight
-                .push_local(after, InFlightOutcome::Local(PublishAckReason::Success), self.now);
-        }
         let correlation = publish.properties.as_ref().and_then(|p| p.correlation_data.as_ref());
         // Correlation data, if present, identifies the call.
         let rid = match correlation {
             Some(data) => std::str::from_utf8(data).unwrap_or_default(),
             None => rid,
         };
+        self.complete_call(publish, (device, rid), || match status {
+            Some(status) => read_payload(status, &publish.payload),
+            None => parse_response(&publish.payload),
+        });
+    }
+
+    /// Passes the result in `publish` to the call that waits for it, if any.
+    pub(super) fn complete_call(
+        &mut self,
+        publish: &Publish,
+        (device, rid): (&DeviceId, &str),
+        result: impl FnOnce() -> MethodResult,
+    ) {
+        self.acknowledge_in_order(publish);
         match self.methods.take_reply(device, rid) {
-            Some(reply) => reply.send(match status {
-                Some(status) => read_payload(status, &publish.payload),
-                None => parse_response(&publish.payload),
-            }),
+            Some(reply) => reply.send(result()),
             None => {
                 let reason = self.methods.ignore_reason(self.generation_of(device), rid);
                 self.trace_refused(publish, "method_response_ignored", reason);
@@ -256,7 +274,7 @@ fn check_size(payload: &[u8]) -> Result<(), MethodError> {
 }
 
 /// Parses a response whose status is in the topic. The payload is any JSON; an empty one means null.
-fn read_payload(status: i32, payload: &[u8]) -> MethodResult {
+pub(super) fn read_payload(status: i32, payload: &[u8]) -> MethodResult {
     check_size(payload)?;
     let payload = match payload.trim_ascii() {
         [] => "null",
@@ -354,7 +372,7 @@ mod tests {
         let ((first, first_rx), (second, second_rx)) = (reply(), reply());
         methods.enqueue(call(), first, now);
         methods.enqueue(call(), second, now);
-        let sent = methods.next_to_send().unwrap();
+        let sent = methods.next_to_send(false).unwrap();
         assert_eq!(sent.rid, "3-1");
         methods.sent(sent);
         methods.expire(now + Duration::from_millis(99));

@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use actors::audit::AuditOrigin;
 use actors::device::{Command, TelemetryMessage};
 use actors::edge::{EdgeQueue, OutboundPolicy as _};
 use actors::id::{DeviceId, DeviceKey, GatewayId, NodeId, ShardId, TenantId};
 use actors::level::Level;
 use actors::ports::{CallError, CallResult, ReplyTo};
 use cluster::api::{MessagesTaken, TakeMessages};
-use cluster::catalog::{AccessControl, Tenants};
+use cluster::catalog::{AccessControl, Definitions, Tenants};
 use cluster::quota::{ConnectionSlot, Meter};
 use futures::future::BoxFuture;
 use tokio::sync::{oneshot, watch};
@@ -20,6 +21,8 @@ pub type FetchCallback = Box<dyn FnOnce(Result<MessagesTaken, CallError>) + Send
 
 /// Timeout of a message fetch, after which the connection retries.
 const TAKE_DEADLINE: std::time::Duration = std::time::Duration::from_secs(5);
+/// Timeout of the registration of a child, and of the search for a gateway device's children.
+const CHILDREN_DEADLINE: Duration = Duration::from_secs(10);
 
 /// Routes commands to devices. See [`cluster::Cluster::submit`] for the ordering guarantees.
 pub trait DevicePort: Send + Sync + 'static {
@@ -66,6 +69,19 @@ pub trait DevicePort: Send + Sync + 'static {
     fn access(&self) -> watch::Receiver<Arc<AccessControl>> {
         watch::channel(Arc::default()).1
     }
+    /// The definitions of all tenants, including their profiles, as far as this node knows.
+    fn definitions(&self) -> watch::Receiver<Arc<Definitions>> {
+        watch::channel(Arc::default()).1
+    }
+    /// Registers `child` under `gateway` within the tenant's quota. An existing device is not changed.
+    fn register_child<'a>(
+        &'a self,
+        gateway: &'a DeviceKey,
+        child: &'a DeviceId,
+        by: AuditOrigin,
+    ) -> BoxFuture<'a, Result<(), CallError>>;
+    /// The devices whose gateway this is.
+    fn children_of<'a>(&'a self, gateway: &'a DeviceKey) -> BoxFuture<'a, Result<Vec<DeviceId>, CallError>>;
     /// Meters the tenant's usage of this node and enforces its rate limit.
     fn meter(&self, _tenant: TenantId) -> Arc<Meter> {
         Arc::new(Meter::new(std::time::Instant::now()))
@@ -156,6 +172,29 @@ impl DevicePort for cluster::Cluster {
     }
     fn access(&self) -> watch::Receiver<Arc<AccessControl>> {
         cluster::Cluster::access(self)
+    }
+    fn definitions(&self) -> watch::Receiver<Arc<Definitions>> {
+        cluster::Cluster::definitions(self)
+    }
+    fn register_child<'a>(
+        &'a self,
+        gateway: &'a DeviceKey,
+        child: &'a DeviceId,
+        by: AuditOrigin,
+    ) -> BoxFuture<'a, Result<(), CallError>> {
+        Box::pin(async move {
+            let registered = cluster::Cluster::register_child(self, gateway, child, by, CHILDREN_DEADLINE);
+            registered.await.map(drop)
+        })
+    }
+    fn children_of<'a>(&'a self, gateway: &'a DeviceKey) -> BoxFuture<'a, Result<Vec<DeviceId>, CallError>> {
+        Box::pin(async move {
+            let parents = BTreeSet::from([gateway.device.clone()]);
+            let end = tokio::time::Instant::now() + CHILDREN_DEADLINE;
+            let links = self.descendants(gateway.tenant, parents, None, end).await?.links;
+            let direct = links.into_iter().filter(|link| link.parent == gateway.device);
+            Ok(direct.map(|link| link.device).filter(DeviceId::is_device).collect())
+        })
     }
     fn meter(&self, tenant: TenantId) -> Arc<Meter> {
         self.quotas().meter(tenant)

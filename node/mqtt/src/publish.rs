@@ -56,6 +56,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
             self.refuse(&publish, PublishAckReason::PayloadFormatInvalid, "too_many_properties");
             return Ok(());
         }
+        if self.profile.is_some() {
+            self.on_mapped_publish(publish);
+            return Ok(());
+        }
         let (device, target) = match self.parse_target(&publish.topic) {
             Ok((device, _)) if !self.ensure_capacity_for(&device, 0) => {
                 self.refuse(&publish, PublishAckReason::QuotaExceeded, "too_many_children");
@@ -77,7 +81,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         // A method response bypasses the quota, because its call was already admitted.
         let is_response = matches!(target, PublishTopic::MethodResponse { .. });
         if !is_response && self.slot.meter().wait(self.now).is_some() {
-            self.on_quota_exceeded(publish, &target);
+            let is_request = !matches!(
+                target,
+                PublishTopic::Telemetry { .. } | PublishTopic::AzureTelemetry { .. }
+            );
+            self.on_quota_exceeded(publish, is_request);
             return Ok(());
         }
         let Some(publish) = self.withhold(publish, &device, &target) else {
@@ -121,10 +129,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
     /// Whether the publish is a method response, which is never queued.
     pub(super) fn is_method_response(&self, publish: &Publish) -> bool {
         let is_free = |packet_id| self.inflight.publish_with(packet_id).is_none();
-        matches!(
-            self.parse_target(&publish.topic),
-            Ok((_, PublishTopic::MethodResponse { .. }))
-        ) && publish.packet_id.is_none_or(is_free)
+        let is_response = match &self.profile {
+            Some(profile) => profile.is_method_response(publish),
+            None => matches!(
+                self.parse_target(&publish.topic),
+                Ok((_, PublishTopic::MethodResponse { .. }))
+            ),
+        };
+        is_response && publish.packet_id.is_none_or(is_free)
     }
 
     fn on_telemetry(&mut self, publish: Box<Publish>, device: TargetChild, target: PublishTopic) {
@@ -139,16 +151,30 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         if !self.accepts_stream(&telemetry.stream) {
             return self.refuse(&publish, PublishAckReason::TopicNameInvalid, "nested_stream");
         }
+        self.store_telemetry(publish, device, telemetry, true);
+    }
+
+    /// Queues the command that stores the publish as `telemetry`. Returns `false` if the publish is held, dropped or
+    /// rejected instead. `may_be_lost` allows dropping it under overload if it has QoS 0.
+    pub(super) fn store_telemetry(
+        &mut self,
+        publish: Box<Publish>,
+        device: TargetChild,
+        telemetry: TelemetryMessage,
+        may_be_lost: bool,
+    ) -> bool {
         if let Err(refusal) = check_telemetry(&telemetry) {
             let label = "telemetry_invalid";
             let message = sample(&publish).with_reason(label, &refusal.to_string());
-            return self.reject(&publish, (reasons::puback(&refusal), label), message);
+            self.reject(&publish, (reasons::puback(&refusal), label), message);
+            return false;
         }
         if let Some(label) = self.shared.devices.refuses_telemetry() {
-            return self.defer(publish, label);
+            self.defer(publish, label);
+            return false;
         }
-        let Some((publish, bytes)) = self.admit(publish, true) else {
-            return;
+        let Some((publish, bytes)) = self.admit(publish, may_be_lost) else {
+            return false;
         };
         let digest = digest(&publish);
         let delivery = publish.packet_id.map(|packet_id| PublishDelivery {
@@ -156,11 +182,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
             dup: publish.dup,
             digest,
         });
-        let after = publish
-            .packet_id
-            .map_or(CompletionAction::Nothing, |packet_id| CompletionAction::PubAck {
-                packet_id,
-            });
+        let after = CompletionAction::acknowledging(&publish);
         // After the checks above, only a child can still reject telemetry without ending the connection.
         let after = match device {
             Some(_) => self.recording_if_rejected(after, &publish),
@@ -173,6 +195,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         });
         if let Some(held) = self.input.held_for(self.now) {
             self.inflight.set_held(held);
+        }
+        true
+    }
+
+    /// Acknowledges a publish that stores nothing, after the earlier ones.
+    pub(super) fn acknowledge_in_order(&mut self, publish: &Publish) {
+        if let Some(packet_id) = publish.packet_id {
+            let after = CompletionAction::PubAck { packet_id };
+            self.inflight
+                .push_local(after, InFlightOutcome::Local(PublishAckReason::Success), self.now);
         }
     }
 
@@ -209,15 +241,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
 
     /// Handles a publish over the tenant's quota. QoS 0 telemetry that is already buffered is dropped in one batch and
     /// reading pauses, so any volume is cheap to discard.
-    fn on_quota_exceeded(&mut self, publish: Box<Publish>, target: &PublishTopic) {
+    pub(super) fn on_quota_exceeded(&mut self, publish: Box<Publish>, is_request: bool) {
         self.input.is_over_quota = true;
         if self.input.blocked_since().is_none() {
             self.slot.meter().refused(QuotaKind::Messages);
         }
-        let is_request = matches!(
-            target,
-            PublishTopic::TwinGet { .. } | PublishTopic::TwinReported { .. } | PublishTopic::ArtifactGet { .. }
-        );
         let is_held = publish.packet_id.is_some() || is_request;
         self.trace_throttled(&publish, "tenant_quota", !is_held);
         if is_held {
@@ -366,6 +394,24 @@ enum PublishNovelty {
     Retransmission,
     /// A different publish with the same packet ID is still in flight.
     IdInUse,
+}
+
+/// The message in a publish, without what its topic says.
+pub(super) fn message_in(publish: &Publish) -> TelemetryMessage {
+    match &publish.properties {
+        Some(it) => message_of(it.content_type.as_ref(), &it.user_properties, &publish.payload),
+        None => message_of(None, &[], &publish.payload),
+    }
+}
+
+/// Like [`message_in`], for the parts of a publish or a will.
+pub(super) fn message_of(
+    content_type: Option<&ByteString>,
+    user: &[(ByteString, ByteString)],
+    payload: &[u8],
+) -> TelemetryMessage {
+    let target = PublishTopic::Telemetry { stream: String::new() };
+    telemetry(target, content_type, user, payload).expect("the target is telemetry")
 }
 
 /// Converts a publish to telemetry. Returns `None` if the topic is not a telemetry topic.

@@ -89,6 +89,7 @@ pub enum DisconnectCause {
     TakenOver,
     /// A desired-properties update was lost; the client reads the twin after reconnecting.
     Missed,
+    ProfileDeleted,
     NotAuthorised,
     /// The node cannot currently serve feeds to an application; the client reconnects.
     Unavailable,
@@ -115,7 +116,7 @@ impl DisconnectCause {
             DisconnectCause::SlowReader | DisconnectCause::BuffersFull => DisconnectReasonCode::QuotaExceeded,
             DisconnectCause::TakenOver => DisconnectReasonCode::SessionTakenOver,
             DisconnectCause::NotAuthorised => DisconnectReasonCode::NotAuthorized,
-            DisconnectCause::Missed => DisconnectReasonCode::AdministrativeAction,
+            DisconnectCause::Missed | DisconnectCause::ProfileDeleted => DisconnectReasonCode::AdministrativeAction,
             DisconnectCause::Unavailable => DisconnectReasonCode::ServerBusy,
             DisconnectCause::Draining | DisconnectCause::TenantInactive => DisconnectReasonCode::UseAnotherServer,
             DisconnectCause::ShuttingDown => DisconnectReasonCode::ServerShuttingDown,
@@ -136,6 +137,7 @@ impl DisconnectCause {
             DisconnectCause::TakenOver => "taken_over",
             DisconnectCause::NotAuthorised => "not_authorised",
             DisconnectCause::Missed => "missed_desired",
+            DisconnectCause::ProfileDeleted => "profile_deleted",
             DisconnectCause::Unavailable => "unavailable",
             DisconnectCause::Draining => "draining",
             DisconnectCause::TenantInactive => "tenant_inactive",
@@ -291,6 +293,8 @@ pub enum ConnectRejection {
     /// The will's properties or size are not valid for telemetry.
     WillInvalid,
     TooManyProperties,
+    /// The device's profile does not exist. Clients retry, because it may be created again.
+    ProfileUnknown,
     /// The device's state is corrupt.
     Quarantined,
     /// Too many logins of this device have failed from this address; the client should retry.
@@ -318,6 +322,7 @@ impl ConnectRejection {
             | ConnectRejection::Busy
             | ConnectRejection::OverQuota
             | ConnectRejection::TooManyFailures
+            | ConnectRejection::ProfileUnknown
             | ConnectRejection::Quarantined => Connack3::ServiceUnavailable,
             _ => return None,
         })
@@ -328,7 +333,9 @@ impl ConnectRejection {
             ConnectRejection::UnsupportedProtocol => Connack5::UnsupportedProtocolVersion,
             ConnectRejection::BadClientId => Connack5::ClientIdentifierNotValid,
             ConnectRejection::NotAuthorised => Connack5::NotAuthorized,
-            ConnectRejection::Unavailable | ConnectRejection::Quarantined => Connack5::ServerUnavailable,
+            ConnectRejection::Unavailable | ConnectRejection::ProfileUnknown | ConnectRejection::Quarantined => {
+                Connack5::ServerUnavailable
+            }
             ConnectRejection::Draining | ConnectRejection::Redirected => Connack5::UseAnotherServer,
             ConnectRejection::Busy | ConnectRejection::OverQuota => Connack5::QuotaExceeded,
             ConnectRejection::TooManyFailures => Connack5::ConnectionRateExceeded,
@@ -357,6 +364,7 @@ impl ConnectRejection {
             ConnectRejection::WillInvalid => "will_invalid",
             ConnectRejection::TooManyProperties => "too_many_properties",
             ConnectRejection::TooManyFailures => "too_many_failures",
+            ConnectRejection::ProfileUnknown => "profile_unknown",
             ConnectRejection::Quarantined => "quarantined",
         }
     }

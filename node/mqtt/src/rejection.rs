@@ -109,6 +109,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
             "unknown_topic" => {
                 "devices cannot publish to this topic; publish telemetry to devices/<id>/telemetry".into()
             }
+            "unmatched_topic" => "no entry of the device's profile matches the topic; add an entry, or set \
+                 unmatched = \"store\""
+                .into(),
             FOREIGN => "the topic belongs to another device; publish under devices/<id>/ with this device's id".into(),
             "no_response_topic" => "the request has no request id and no response topic; append an id to the \
                  topic, as in devices/<id>/twin/get/1, or set the MQTT 5 Response Topic"

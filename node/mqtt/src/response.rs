@@ -8,13 +8,18 @@ use node_auth::identity::dialect::ResponseTarget;
 use rmqtt_codec::types::Publish;
 use rmqtt_codec::v5::{PublishAckReason, PublishProperties};
 
+use super::profile::ProfileReply;
+
 /// Maximum size of correlation data, which is held in memory until the response is sent.
 const CORRELATION_BYTES_MAX: usize = 4 * 1024;
 
 #[derive(Debug, PartialEq, Eq)]
-pub struct ResponseTo {
-    pub to: ResponseTarget,
-    pub correlation: Option<Bytes>,
+pub enum ResponseTo {
+    Dialect {
+        to: ResponseTarget,
+        correlation: Option<Bytes>,
+    },
+    Profile(ProfileReply),
 }
 
 impl ResponseTo {
@@ -47,14 +52,14 @@ impl ResponseTo {
         };
         // Copy the data, which would otherwise keep the whole packet's buffer alive.
         let correlation = correlation.map(|data| Bytes::copy_from_slice(data));
-        Ok(Self { to, correlation })
+        Ok(Self::Dialect { to, correlation })
     }
+}
 
-    pub fn properties(&self) -> Option<Box<PublishProperties>> {
-        let correlation_data = Some(self.correlation.clone()?);
-        Some(Box::new(PublishProperties {
-            correlation_data,
-            ..PublishProperties::default()
-        }))
-    }
+/// The properties of a response that carries this correlation data.
+pub fn correlated(correlation: Bytes) -> Box<PublishProperties> {
+    Box::new(PublishProperties {
+        correlation_data: Some(correlation),
+        ..PublishProperties::default()
+    })
 }

@@ -24,6 +24,8 @@ use super::port::DevicePort;
 use super::readers::READERS_MAX;
 use super::registry::Registry;
 
+const CHILD_SEARCHES_MAX: usize = 2;
+
 pub struct GatewayContext {
     pub limits: MqttLimits,
     /// Used for stateless validation of twin writes.
@@ -63,6 +65,8 @@ pub struct GatewayContext {
     pub rejecting: BoundedCounter,
     /// Session closes that are not yet committed.
     pub closes: BoundedCounter,
+    /// Limits the searches for the children of gateway devices, each of which reads all shards.
+    pub child_searches: tokio::sync::Semaphore,
     pub pacer: ConnectionPacer,
     pub refused: super::backlog::RefusedDevices,
     stopping: OnceLock<ConnectionStop>,
@@ -95,6 +99,7 @@ impl GatewayContext {
             handshake_shares: TenantPool::new(Resource::PendingConnects, limits.handshakes_max, devices.tenants()),
             rejecting: BoundedCounter::new(limits.busy_rejections_max),
             closes: BoundedCounter::new(limits.closes_max),
+            child_searches: tokio::sync::Semaphore::new(CHILD_SEARCHES_MAX),
             pacer: ConnectionPacer::new(limits.connect_rate_min),
             refused: Default::default(),
             stopping: OnceLock::new(),

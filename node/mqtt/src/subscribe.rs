@@ -104,7 +104,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
                     code
                 }
                 Ok(None) => {
-                    if filter.split('/').nth(2) == Some("telemetry") {
+                    if self.profile.is_none() && filter.split('/').nth(2) == Some("telemetry") {
                         self.report_rejection(RejectedOperation::Subscription, "own_telemetry_filter", filter);
                     }
                     own.push((at, subscription));
@@ -169,7 +169,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
                 of_children.entry(child).or_default().push((at, filter.to_string()));
             }
         }
-        let is_own = |filter: &ByteString| self.dialect.check_filter(&self.key.device, filter).is_ok();
+        let is_own = |filter: &ByteString| self.subscriber(filter) == Ok(None);
         let checked: Vec<Option<String>> = filters
             .iter()
             .map(|filter| is_own(filter).then(|| filter.to_string()))
@@ -261,6 +261,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         granted: Vec<SessionSubscription>,
         outcome: &InFlightOutcome,
     ) -> Result<(), DisconnectCause> {
+        let is_accepted = refusal_of(outcome).is_none();
         if let Some(refusal) = refusal_of(outcome) {
             for rejected in &granted {
                 self.report_refusal(RejectedOperation::Subscription, refusal, &rejected.filter);
@@ -271,13 +272,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
                 .filter(|code| is_granted(**code))
                 .for_each(|code| *code = reason);
         } else {
-            for new in granted {
+            for new in &granted {
                 self.subscriptions.retain(|old| old.filter != new.filter);
-                self.subscriptions.push(new);
+                self.subscriptions.push(new.clone());
             }
             self.messages.subscribed();
         }
         let fits = self.is_client_disconnected() || self.protocol.suback(&mut self.socket.output, packet_id, status);
+        if is_accepted {
+            self.profile_subscribed(&granted);
+        }
         self.ensure_fits(fits)
     }
 

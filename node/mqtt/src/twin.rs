@@ -20,7 +20,7 @@ use super::proto::ClientPacket;
 use super::publish::{digest, refusal_of};
 use super::reasons::{self, DisconnectCause};
 use super::rejection::sample;
-use super::response::ResponseTo;
+use super::response::{correlated, ResponseTo};
 
 /// Status returned when there is no buffer capacity for the response.
 pub(super) const TOO_MANY_REQUESTS: u16 = 429;
@@ -40,14 +40,17 @@ enum ResponseReservation {
 impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
     /// Handles a twin read. The request is acknowledged in order and the response follows; nothing is written.
     pub(super) fn on_twin_get(&mut self, publish: Box<Publish>, device: TargetChild, rid: Option<String>) {
-        let to = match self.response_to(&publish, &device, rid) {
-            Ok(to) => to,
-            Err((reason, detail)) => return self.refuse(&publish, reason, detail),
-        };
+        match self.response_to(&publish, &device, rid) {
+            Ok(to) => _ = self.read_twin(publish, device, to),
+            Err((reason, detail)) => self.refuse(&publish, reason, detail),
+        }
+    }
+
+    /// Returns `false` if the publish is held.
+    pub(super) fn read_twin(&mut self, publish: Box<Publish>, device: TargetChild, to: ResponseTo) -> bool {
         let reserved = match self.reserve_twin_response() {
             ResponseReservation::Reserved(bytes) => bytes,
-            ResponseReservation::NoCapacity if self.may_wait() => return self.hold(ClientPacket::Publish(publish)),
-            ResponseReservation::NoCapacity => {
+            ResponseReservation::NoCapacity if !self.may_wait() => {
                 let packet_id = publish.packet_id;
                 let detail = "the node's response buffers are full; retry later".to_owned();
                 let after = CompletionAction::TwinRead {
@@ -57,10 +60,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
                 };
                 self.trace_refused(&publish, "too_many_requests", &detail);
                 let refused = InFlightOutcome::LocalTwin(TOO_MANY_REQUESTS, detail);
-                return self.inflight.push_local(after, refused, self.now);
+                self.inflight.push_local(after, refused, self.now);
+                return true;
             }
             // Apply backpressure to a client that sends requests faster than it reads responses.
-            ResponseReservation::Unread => return self.hold(ClientPacket::Publish(publish)),
+            ResponseReservation::NoCapacity | ResponseReservation::Unread => {
+                self.hold(ClientPacket::Publish(publish));
+                return false;
+            }
         };
         let meter = self.slot.meter();
         let messages = billable_messages(publish.payload.len());
@@ -75,19 +82,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
                 reserved,
                 packet_id,
             };
-            return self.read_for(&child, after, digest(&publish), Command::ReadTwin);
+            self.read_for(&child, after, digest(&publish), Command::ReadTwin);
+            return true;
         }
-        if let Some(packet_id) = publish.packet_id {
-            let after = CompletionAction::PubAck { packet_id };
-            self.inflight
-                .push_local(after, InFlightOutcome::Local(PublishAckReason::Success), self.now);
-        }
+        self.acknowledge_in_order(&publish);
         let after = CompletionAction::TwinRead {
             to,
             reserved,
             packet_id: None,
         };
         self.inflight.push_read(after, Command::ReadTwin, self.now);
+        true
     }
 
     /// Reserves space for the largest possible response before the read is submitted.
@@ -140,10 +145,22 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
                 return self.inflight.push_local(after, refused, self.now);
             }
         };
-        let digest = digest(&publish);
+        let condition = if_version.map(|version| TwinMatch::Section(TwinSection::Reported, version));
+        self.write_reported(publish, device, to, (write, condition));
+    }
+
+    /// Queues a valid patch. Returns `false` if the publish is held.
+    pub(super) fn write_reported(
+        &mut self,
+        publish: Box<Publish>,
+        device: TargetChild,
+        to: ResponseTo,
+        (write, condition): (SectionWrite, Option<TwinMatch>),
+    ) -> bool {
+        let (packet_id, digest) = (publish.packet_id, digest(&publish));
         // The client expects a response even at QoS 0.
         let Some((publish, bytes)) = self.admit(publish, false) else {
-            return;
+            return false;
         };
         let delivery = packet_id.map(|packet_id| actors::device::PublishDelivery {
             packet_id: packet_id.get(),
@@ -154,8 +171,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         self.enqueue(device, after, digest, bytes, |fence| Command::UpdateTwin {
             origin: WriteOrigin::Session { fence, delivery },
             writes: vec![write],
-            condition: if_version.map(|version| TwinMatch::Section(TwinSection::Reported, version)),
+            condition,
         });
+        true
     }
 
     fn response_to(
@@ -210,7 +228,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
             }
             _ => TwinOutcome::Refused(500, "internal error: the twin read returned no twin".to_owned()),
         };
-        self.respond(to, &result);
+        self.respond(to, &result, None);
         Ok(())
     }
 
@@ -235,13 +253,24 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         if let Some(packet_id) = packet_id {
             self.acknowledge(packet_id, &outcome)?;
         }
-        self.respond(to, &result);
+        let twin_version = match &outcome {
+            InFlightOutcome::Device(Ok(CallReply {
+                answer: CommandResponse::TwinUpdated { twin_version, .. },
+                ..
+            })) => Some(*twin_version),
+            _ => None,
+        };
+        self.respond(to, &result, twin_version);
         Ok(())
     }
 
-    fn respond(&mut self, to: ResponseTo, result: &TwinOutcome<'_>) {
-        let properties = to.properties();
-        let (topic, body) = self.dialect.twin_response(to.to, result);
+    /// `twin_version` is that after an update.
+    fn respond(&mut self, to: ResponseTo, result: &TwinOutcome<'_>, twin_version: Option<u64>) {
+        let (to, properties) = match to {
+            ResponseTo::Dialect { to, correlation } => (to, correlation.map(correlated)),
+            ResponseTo::Profile(to) => return self.send_twin_reply(&to, result, twin_version),
+        };
+        let (topic, body) = self.dialect.twin_response(to, result);
         let desired = match result {
             TwinOutcome::Twin(view) if view.id == self.key.device => {
                 Some(view.sections[TwinSection::Desired as usize].version)

@@ -72,11 +72,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
     pub(super) async fn wait(&mut self) {
         poll_fn(|cx| {
             let has_mail = self.session.mailbox.poll(cx.waker());
+            let has_profile_work = self.profile.as_mut().is_some_and(|profile| profile.poll(cx));
             let wrote = self.poll_write(cx);
             let read = self.poll_read(cx);
             // The socket has been polled; further input may wait until the next response.
             self.got_response = false;
-            if has_mail || wrote || read {
+            if has_mail || has_profile_work || wrote || read {
                 return Poll::Ready(());
             }
             let deadline = self.next_deadline();

@@ -83,19 +83,55 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         device: &TargetChild,
         target: &PublishTopic,
     ) -> Option<Box<Publish>> {
-        let is_exempt = match &self.withheld {
-            Some(withheld) => withheld.released == Some((publish.packet_id, digest(&publish))),
-            None => !self.shared.devices.is_edge_short_of_room(),
-        };
-        if is_exempt {
+        if self.is_exempt(&publish) {
             return Some(publish);
         }
-        let message = telemetry_of(&publish, target);
+        match (telemetry_of(&publish, target), target) {
+            (Some(message), _) => self.withhold_without_room(publish, device, Some(message)),
+            (None, PublishTopic::TwinReported { .. }) => self.withhold_without_room(publish, device, None),
+            (None, _) => Some(publish),
+        }
+    }
+
+    /// Like [`Self::withhold`], for a publish that is stored as `message`.
+    pub(super) fn withhold_telemetry(
+        &mut self,
+        publish: Box<Publish>,
+        device: &TargetChild,
+        message: &TelemetryMessage,
+    ) -> Option<Box<Publish>> {
+        if self.is_exempt(&publish) || check_telemetry(message).is_err() {
+            return Some(publish);
+        }
+        self.withhold_without_room(publish, device, Some(message.clone()))
+    }
+
+    /// Like [`Self::withhold`], for a publish that patches the reported properties.
+    pub(super) fn withhold_report(&mut self, publish: Box<Publish>, device: &TargetChild) -> Option<Box<Publish>> {
+        if self.is_exempt(&publish) {
+            return Some(publish);
+        }
+        self.withhold_without_room(publish, device, None)
+    }
+
+    fn is_exempt(&self, publish: &Publish) -> bool {
+        match &self.withheld {
+            Some(withheld) => withheld.released == Some((publish.packet_id, digest(publish))),
+            None => !self.shared.devices.is_edge_short_of_room(),
+        }
+    }
+
+    /// Without a `message`, the publish is a patch of the reported properties.
+    fn withhold_without_room(
+        &mut self,
+        publish: Box<Publish>,
+        device: &TargetChild,
+        message: Option<TelemetryMessage>,
+    ) -> Option<Box<Publish>> {
         let id = device.as_ref().unwrap_or(&self.key.device).clone();
-        let queue = match (&message, target) {
-            (Some(message), _) => self.shared.devices.edge_queue(&id, message),
-            (None, PublishTopic::TwinReported { .. }) => Some(EdgeQueue::State),
-            (None, _) => return Some(publish),
+        let queue = match &message {
+            Some(message) => self.shared.devices.edge_queue(&id, message),
+            None => Some(EdgeQueue::State),
         };
         let may_be_lost = message.is_some() && publish.packet_id.is_none();
         let lane = self.withheld.as_ref().and_then(|it| it.lanes.get(&queue));

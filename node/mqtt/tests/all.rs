@@ -10,6 +10,8 @@ mod mqtt_identity;
 mod mqtt_limits;
 mod mqtt_messages;
 mod mqtt_pieces;
+mod mqtt_profile_children;
+mod mqtt_profiles;
 mod mqtt_refusals;
 mod mqtt_rejections;
 mod mqtt_sessions;

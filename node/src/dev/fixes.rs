@@ -66,6 +66,8 @@ static FIXES: &[RejectionFix] = &[
     fix(&["bad_auth_method"], "MQTT 5 enhanced authentication is not supported", "remove the authentication method"),
     fix(&["will_topic"], "the topic of the will is not a telemetry topic of this device",
         "set the will topic to devices/{id}/telemetry/status, or remove the will"),
+    fix(&["profile_unknown", "profile_deleted"], "the device's profile does not exist",
+        "create it with `holdfast profile put {target}`, or choose another with `holdfast device update {device}`"),
     fix(&["will_invalid"], "the will is not valid telemetry", "shorten its payload and its properties"),
     fix(&["quarantined"], "the stored state of the device is corrupt",
         "use another device id, and see `holdfast status {dir}`"),
@@ -116,6 +118,10 @@ static FIXES: &[RejectionFix] = &[
     fix(&["unknown_topic"], "devices cannot publish to this topic, so the message was not stored",
         "publish to devices/{id}/telemetry or devices/{id}/telemetry/STREAM; \
          `holdfast device rejected {device}` lists the rejected messages"),
+    fix(&["unmatched_topic"], "no entry of the device's profile matches the topic, so the message was not stored",
+        "add an entry to the profile, or set unmatched = \"store\""),
+    fix(&["message_postponed", "not_rendered"], "the device's profile did not send a downlink{detail}",
+        "compare the downward topics of the profile with the device's subscriptions"),
     fix(&["foreign_topic"], "the topic belongs to another device than the one that the client id names",
         "connect with the topic's device id as the client id (mosquitto: -i {topic_id}), or use topics under \
          devices/{id}/; a gateway's children must be registered with --gateway {id}; \

@@ -34,6 +34,21 @@ impl GatewayChildren {
         self.with_messages(device, |messages| messages.put_back(number));
     }
 
+    /// See [`super::MessageDeliveryState::skip`].
+    pub fn message_skipped(&mut self, device: &DeviceId, number: u64) {
+        self.with_messages(device, |messages| messages.skip(number));
+    }
+
+    /// See [`super::MessageDeliveryState::revisit`].
+    pub fn revisit_messages(&mut self) {
+        for (channel, child) in &mut self.children {
+            child.messages.revisit();
+            if !child.messages.is_idle() {
+                self.messaging.insert(*channel);
+            }
+        }
+    }
+
     /// The message was sent and will not be acknowledged.
     pub fn message_sent_without_ack(&mut self, device: &DeviceId, number: u64, accepted: bool) {
         self.with_messages(device, |messages| messages.sent_without_ack(number, accepted));
@@ -108,7 +123,7 @@ impl GatewayChildren {
     /// The next time to settle or fetch. `capacity` is as in [`Self::submit_messages`].
     pub fn messages_due_at(&self, capacity: usize) -> Option<Instant> {
         let capacity = self.remaining_capacity(capacity);
-        let due_at = |child: &GatewayChild| child.messages.due_at(capacity > 0 && !child.subscriptions.is_empty());
+        let due_at = |child: &GatewayChild| child.messages.due_at(capacity > 0 && child.is_subscribed());
         self.messaging_children().filter_map(due_at).min()
     }
 
@@ -135,7 +150,7 @@ impl GatewayChildren {
         };
         let settlement = child.messages.settlement(guard.generation, now);
         let mut requested = 0;
-        if capacity > 0 && !child.subscriptions.is_empty() && child.messages.is_fetch_due(now) {
+        if capacity > 0 && child.is_subscribed() && child.messages.is_fetch_due(now) {
             let limits = (capacity, bytes_max(&child.shared));
             if let Some(take) = child.messages.start_fetch(guard, limits, now) {
                 requested = usize::from(take.count_max);

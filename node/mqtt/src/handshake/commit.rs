@@ -9,6 +9,7 @@ use node_auth::identity::{ClaimedIdentity, Dialect};
 use super::attempt::{ConnectAttempt, ConnectDenial};
 use super::identify::IdentifiedClient;
 use super::open_session::{self, OpenedMqttSession};
+use super::profile::ProfileRequest;
 use crate::mailbox::ConnectionStop;
 use crate::quota_check::QuotaGrant;
 use crate::reasons::ConnectRejection;
@@ -18,7 +19,7 @@ impl ConnectAttempt<'_> {
         &self,
         client: &IdentifiedClient,
         policy_key: Option<VerifiedPolicyKey>,
-        will: Option<Will>,
+        (will, profile): (Option<Will>, ProfileRequest<'_>),
     ) -> Result<OpenedMqttSession, ConnectDenial> {
         let (shared, identity) = (self.shared, &client.identity);
         let command = self.open_command(identity, policy_key.as_ref(), will);
@@ -28,7 +29,7 @@ impl ConnectAttempt<'_> {
             return Err(ConnectRejection::Busy.into());
         };
         let QuotaGrant { slot, takes_over } = QuotaGrant::request(shared, &key, self.tracer).await?;
-        let opened = open_session::commit(shared, (key, slot), command, self.tracer).await;
+        let opened = open_session::commit(shared, (key, slot), (command, profile), self.tracer).await;
         let opened = opened.map_err(|denial| self.reject(identity, denial));
         if let Err(denial) = self.check_not_redirected(identity.tenant) {
             if let Ok(opened) = &opened {

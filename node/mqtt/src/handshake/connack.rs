@@ -97,7 +97,8 @@ pub(super) fn accept(
         },
         max_packet_size: Some(packet_size_max(limits.packet_bytes_max)),
         topic_alias_max: limits.topic_alias_max,
-        retain_available: false,
+        // Existing firmware sets RETAIN. It has no effect, because the twin holds the last state.
+        retain_available: opened.profile.is_some(),
         wildcard_subscription_available: true,
         subscription_identifiers_available: true,
         shared_subscription_available: false,
@@ -113,6 +114,7 @@ pub(super) fn accept(
         generation: opened.generation,
         protocol,
         dialect,
+        profile: opened.profile,
         valid_for,
         mailbox: opened.mailbox,
         subscriptions: opened.subscriptions,

@@ -9,6 +9,7 @@ mod connack;
 mod identify;
 mod open_session;
 mod password;
+mod profile;
 mod refusals;
 mod self_registration;
 mod will;
@@ -29,6 +30,7 @@ use rustls::pki_types::CertificateDer;
 
 use crate::connect::{read_connect, MqttConnectRequest};
 use crate::mailbox::ConnectionMailbox;
+use crate::profile::ProfileConnection;
 use crate::proto::MqttProtocol;
 use crate::readers::{self, MqttFeedReader};
 use crate::reasons::ConnectRejection;
@@ -49,6 +51,8 @@ pub struct AdmittedDevice {
     pub generation: u64,
     pub protocol: MqttProtocol,
     pub dialect: Dialect,
+    /// Set if a profile translates the topics instead of `dialect`.
+    pub profile: Option<Box<ProfileConnection>>,
     /// Remaining validity of the client's credentials; `None` if they do not expire.
     pub valid_for: Option<Duration>,
     pub mailbox: Arc<ConnectionMailbox>,

@@ -11,9 +11,11 @@ use node_trace::DeviceTracer;
 
 use super::attempt::ConnectDenial;
 use super::password::PasswordStage;
+use super::profile::ProfileRequest;
 use crate::closer;
 use crate::mailbox::{ConnectionMailbox, OWN_CHANNEL};
 use crate::port::call_device;
+use crate::profile::ProfileConnection;
 use crate::reasons::{self, ConnectRejection};
 use crate::shared::GatewayContext;
 
@@ -27,18 +29,25 @@ pub(super) struct OpenedMqttSession {
     pub(super) subscriptions: Vec<SessionSubscription>,
     pub(super) messages: u32,
     pub(super) desired: u64,
+    pub(super) profile: Option<Box<ProfileConnection>>,
 }
 
 /// Registers the mailbox before opening the session, so that no takeover downlink for the new generation is missed.
 pub(super) async fn commit(
     shared: &Arc<GatewayContext>,
     (key, slot): (DeviceKey, ConnectionSlot),
-    open: OpenSession,
+    (open, request): (OpenSession, ProfileRequest<'_>),
     tracer: Option<&DeviceTracer>,
 ) -> Result<OpenedMqttSession, ConnectDenial> {
     let mailbox = Arc::new(ConnectionMailbox::default());
     let entry = RegistryEntryGuard::new(shared, &key, &mailbox);
-    let answer = open_until(shared, &key, Box::new(open), tracer).await?;
+    let command = request.first_command(open);
+    let (answer, profile) = match open_until(shared, &key, &command, tracer).await? {
+        CommandResponse::Profile(stored) => {
+            Box::pin(request.open_with(shared, &key, (&command, stored), tracer)).await?
+        }
+        answer => (answer, None),
+    };
     let CommandResponse::SessionOpened {
         generation,
         session_present,
@@ -62,6 +71,7 @@ pub(super) async fn commit(
         subscriptions,
         messages,
         desired,
+        profile,
     })
 }
 
@@ -116,14 +126,12 @@ async fn check_module(shared: &GatewayContext, module: &DeviceKey, device: &Devi
     Err(CallError::Refused(Refusal::NotRegistered))
 }
 
-async fn open_until(
+pub(super) async fn open_until(
     shared: &Arc<GatewayContext>,
     key: &DeviceKey,
-    open: Box<OpenSession>,
+    command: &Command,
     tracer: Option<&DeviceTracer>,
 ) -> Result<CommandResponse, ConnectDenial> {
-    let connect_id = open.connect_id;
-    let command = Command::OpenSession(open);
     let limits = &shared.limits;
     // The command is forwarded, waits for the proposal or read in flight, and is then committed.
     let deadline = Instant::now() + limits.open_timeout + 4 * shared.devices.round_trip_max();
@@ -143,7 +151,7 @@ async fn open_until(
             }
             call_device(&*shared.devices, key, command.clone()).await
         };
-        let timer = tracer.map(|tracer| tracer.clone().time(&command));
+        let timer = tracer.map(|tracer| tracer.clone().time(command));
         let result = tokio::time::timeout(remaining, call)
             .await
             .unwrap_or(Err(CallError::Unknown));
@@ -171,8 +179,8 @@ async fn open_until(
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(limits.retry_max);
     };
-    if in_doubt {
-        closer::close_orphan(shared, key.clone(), connect_id);
+    if let Some(open) = command.open_session().filter(|_| in_doubt) {
+        closer::close_orphan(shared, key.clone(), open.connect_id);
     }
     Err(ConnectDenial {
         password,

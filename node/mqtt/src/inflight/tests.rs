@@ -58,7 +58,7 @@ fn ordinal(command: &Command) -> u64 {
 
 /// Carries the number of writes that the read must observe.
 fn read_after(writes: u64) -> CompletionAction {
-    let to = ResponseTo {
+    let to = ResponseTo::Dialect {
         to: ResponseTarget::Topic(writes.to_string()),
         correlation: None,
     };

@@ -61,13 +61,20 @@ impl<S> MqttConnection<S> {
     /// Records an event for this device, and for the child that `topic` belongs to. `describe` gets the traced id.
     #[cold]
     fn trace_topic(&self, kind: TraceEventKind, topic: &str, describe: &dyn Fn(&str) -> String) {
+        let owner = topic::owner(topic).filter(|_| self.profile.is_none());
+        self.trace_for(owner.as_ref().unwrap_or(&self.key.device), kind, describe);
+    }
+
+    /// Records an event for this device, and for `child` if that is another one.
+    #[cold]
+    pub(crate) fn trace_for(&self, child: &DeviceId, kind: TraceEventKind, describe: &dyn Fn(&str) -> String) {
         let own = &self.key.device;
         if let Some(tracer) = self.tracer() {
             tracer.record(kind, &describe(own.as_str()));
         }
-        let Some(child) = topic::owner(topic).filter(|child| child.as_str() != own.owner()) else {
+        if child == own || child.as_str() == own.owner() {
             return;
-        };
+        }
         if let Some(tracer) = self.tracer_of(child.as_str()) {
             tracer.record(kind, &format!("{} (via {own})", describe(child.as_str())));
         }
@@ -160,6 +167,7 @@ pub(crate) fn describe_end(cause: &DisconnectCause) -> String {
         DisconnectCause::BuffersFull => "the node's buffers are full",
         DisconnectCause::TakenOver => "another connection uses the same id",
         DisconnectCause::Missed => "a change of the desired properties was not delivered",
+        DisconnectCause::ProfileDeleted => "its profile was deleted",
         DisconnectCause::NotAuthorised => "its credentials expired or changed, or it or its tenant was disabled",
         DisconnectCause::Unavailable | DisconnectCause::Unanswered { .. } => "the shard did not respond in time",
         DisconnectCause::Draining | DisconnectCause::ShuttingDown => "the device must use another node",

@@ -93,6 +93,7 @@ pub(crate) fn is_rejection(end: &DisconnectCause) -> bool {
             | DisconnectCause::Unanswered { .. }
             | DisconnectCause::TenantInactive
             | DisconnectCause::Missed
+            | DisconnectCause::ProfileDeleted
             | DisconnectCause::Broken(_)
     )
 }
@@ -107,7 +108,7 @@ pub(crate) fn filter_reason(error: TopicError) -> &'static str {
     }
 }
 
-fn tenant_name(shared: &GatewayContext, tenant: TenantId) -> String {
+pub(crate) fn tenant_name(shared: &GatewayContext, tenant: TenantId) -> String {
     let tenants = shared.devices.tenants();
     let name = tenants.borrow().get(tenant).map(|record| record.name.clone());
     name.unwrap_or_default()

@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
+use actors::audit::AuditOrigin;
 use actors::device::{
-    answer, apply, decide, CloudToDeviceMessage, Command, CommandResponse, DeviceState, Event, Policy, TakenMessage,
-    TelemetryRecorded, WriteOrigin,
+    answer, apply, decide, CloudToDeviceMessage, Command, CommandResponse, DeviceState, Event, Policy, ProfileCommand,
+    Refusal, TakenMessage, TelemetryRecorded, WriteOrigin,
 };
 use actors::id::{DeviceId, DeviceKey, GatewayId, NodeId, ShardId, ShardMap, TenantId};
 use actors::level::Level;
@@ -14,7 +15,8 @@ use actors::ports::{CallError, CallReply, CallResult, Downlink, DownlinkBody, Me
 use actors::time::Timestamp;
 use actors::wire::receipt::Receipt;
 use cluster::api::{DownlinkSink, MessagesTaken, TakeMessages};
-use cluster::catalog::{TenantChange, TenantSettings, Tenants};
+use cluster::catalog::{DefinitionChange, Definitions, TenantChange, TenantSettings, Tenants};
+use futures::future::BoxFuture;
 use node_mqtt::port::{DevicePort, FetchCallback};
 use tokio::sync::watch;
 
@@ -49,6 +51,8 @@ struct FakeDevicesState {
     index: u64,
     submitted: u64,
     announced: u64,
+    /// The tenant's quota allows no further device.
+    is_tenant_full: bool,
 }
 
 pub struct FakeDevices {
@@ -67,6 +71,7 @@ pub struct FakeDevices {
     term: AtomicU64,
     changes: watch::Sender<u64>,
     tenants: watch::Sender<Arc<Tenants>>,
+    definitions: watch::Sender<Arc<Definitions>>,
 }
 
 const GATEWAY: GatewayId = GatewayId { node: 1, boot: 7 };
@@ -96,6 +101,7 @@ impl FakeDevices {
             term: AtomicU64::new(1),
             changes: watch::Sender::new(0),
             tenants: watch::Sender::default(),
+            definitions: watch::Sender::default(),
         })
     }
 
@@ -256,6 +262,24 @@ impl FakeDevices {
         id
     }
 
+    pub fn define(&self, change: DefinitionChange) {
+        let mut definitions = Definitions::clone(&self.definitions.borrow());
+        definitions.apply(change).unwrap();
+        self.definitions.send_replace(Arc::new(definitions));
+    }
+
+    pub fn sink(&self) -> &dyn DownlinkSink {
+        &*self.sink
+    }
+
+    pub fn forget_definitions(&self) {
+        self.definitions.send_replace(Arc::default());
+    }
+
+    pub fn set_tenant_full(&self) {
+        self.inner.lock().unwrap().is_tenant_full = true;
+    }
+
     /// Returns a debug dump of all data of a tenant's devices.
     pub fn dump_tenant(&self, tenant: TenantId) -> String {
         let inner = self.inner.lock().unwrap();
@@ -277,7 +301,7 @@ impl FakeDevices {
 
     fn fault(inner: &mut FakeDevicesState, command: &Command) -> CommandFault {
         let queue = match command {
-            Command::OpenSession(_) => &mut inner.open_faults,
+            _ if command.open_session().is_some() => &mut inner.open_faults,
             Command::Subscribe { .. }
             | Command::Unsubscribe { .. }
             | Command::Rejections(_)
@@ -407,7 +431,7 @@ impl DevicePort for FakeDevices {
             CommandFault::UnknownLost => (Err(CallError::Unknown), Vec::new()),
             CommandFault::UnknownCommitted => (Err(CallError::Unknown), self.run(&mut inner, &device, &command).1),
         };
-        let hold = self.hold.load(Ordering::SeqCst) && !matches!(command, Command::OpenSession(_));
+        let hold = self.hold.load(Ordering::SeqCst) && command.open_session().is_none();
         if hold {
             inner.held.push((reply, result));
             return;
@@ -452,6 +476,39 @@ impl DevicePort for FakeDevices {
         } else {
             reply(result)
         }
+    }
+
+    fn definitions(&self) -> watch::Receiver<Arc<Definitions>> {
+        self.definitions.subscribe()
+    }
+
+    fn register_child<'a>(
+        &'a self,
+        gateway: &'a DeviceKey,
+        child: &'a DeviceId,
+        _: AuditOrigin,
+    ) -> BoxFuture<'a, Result<(), CallError>> {
+        let (key, gateway) = (DeviceKey::new(gateway.tenant, child.clone()), gateway.device.clone());
+        let mut inner = self.inner.lock().unwrap();
+        let result = if inner.devices.get(&key).is_some_and(|it| it.registration.is_some()) {
+            Ok(())
+        } else if inner.is_tenant_full {
+            Err(CallError::Refused(Refusal::TenantFull { max: 1 }))
+        } else {
+            let command = Command::from(ProfileCommand::RegisterChild { gateway });
+            self.run(&mut inner, &key, &command).0.map(drop)
+        };
+        Box::pin(std::future::ready(result))
+    }
+
+    fn children_of<'a>(&'a self, gateway: &'a DeviceKey) -> BoxFuture<'a, Result<Vec<DeviceId>, CallError>> {
+        let inner = self.inner.lock().unwrap();
+        let children = inner.devices.iter().filter(|(key, state)| {
+            let parent = state.registration.as_ref().and_then(|it| it.gateway.as_ref());
+            key.tenant == gateway.tenant && parent == Some(&gateway.device)
+        });
+        let children: Vec<DeviceId> = children.map(|(key, _)| key.device.clone()).collect();
+        Box::pin(std::future::ready(Ok(children)))
     }
 
     fn refuses_telemetry(&self) -> Option<&'static str> {

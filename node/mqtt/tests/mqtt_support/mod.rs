@@ -2,6 +2,7 @@
 #![allow(dead_code, clippy::unwrap_used, clippy::disallowed_methods, clippy::disallowed_types)]
 
 pub mod fake;
+pub mod profiles;
 pub mod recorder;
 
 use std::future::Future;
