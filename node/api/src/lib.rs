@@ -72,6 +72,7 @@ pub mod tokens;
 pub mod twins;
 pub mod unevaluated;
 pub mod usage;
+pub mod webhooks;
 
 /// Header that selects the tenant for a cluster-wide token.
 pub const TENANT_HEADER: &str = "Holdfast-Tenant";

@@ -6,7 +6,7 @@
 //! There are three kinds of bearer token: the bootstrap token from the configuration, which has the owner role; API
 //! tokens, whose hashes are in the catalog; and join tokens, which are valid for one path and verified elsewhere.
 //! Signatures of shared access policies ([`sas_auth`]) and of devices that send their own telemetry ([`device_auth`])
-//! are also accepted.
+//! are also accepted, and so are the passwords of gateway devices for their webhooks.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use actix_web::http::header::{AUTHORIZATION, HOST};
 use actix_web::http::StatusCode;
 use actix_web::middleware::Next;
 use actix_web::{web, Error, HttpMessage as _, ResponseError as _};
-use actors::id::{DeviceId, TenantId};
+use actors::id::{DeviceId, DeviceKey, TenantId};
 use actors::time::Timestamp;
 use cluster::catalog::access::{self, AccessControl};
 use cluster::catalog::Tenants;
@@ -36,6 +36,7 @@ use super::client_address::is_local;
 use super::connection_share::share_exceeded;
 use super::context::{ArrivalTime, HttpAppState};
 use super::problem::{HttpProblem, ProblemKind};
+use super::webhooks::login::WebhookLogin;
 use super::{device_auth, ingest_slo, sas_auth, session, stale_catalog};
 
 /// The authorization that a route requires.
@@ -82,7 +83,7 @@ pub enum Caller {
         verified_key: VerifiedPolicyKey,
         expires: Timestamp,
     },
-    /// A device, authenticated by its own key.
+    /// A device, authenticated by its own credentials.
     Device {
         of: TenantId,
         id: DeviceId,
@@ -251,8 +252,31 @@ pub(super) fn forbidden(principal: &Principal, permission: Permission) -> HttpPr
     }
 }
 
-/// Authenticates any caller, including a device.
+/// Authenticates any caller, including a device and a webhook.
 async fn identify(request: &ServiceRequest) -> Result<Principal, HttpProblem> {
+    let problem = match identify_by_token(request).await {
+        Err(problem) if problem.kind == ProblemKind::Unauthenticated => problem,
+        verdict => return verdict,
+    };
+    let login = WebhookLogin::of(request).ok_or(problem)?;
+    let app = request
+        .app_data::<web::Data<HttpAppState>>()
+        .expect("the server registers the app state");
+    let DeviceKey { tenant, device } = Box::pin(login.authenticate(app, request.request())).await?;
+    let caller = Caller::Device {
+        of: tenant,
+        id: device,
+        expires: Timestamp(u64::MAX),
+    };
+    Ok(Principal {
+        tenant,
+        selected_tenant: Some(tenant),
+        caller,
+        permissions: Permissions::of(&[Permission::TelemetryWrite]),
+    })
+}
+
+async fn identify_by_token(request: &ServiceRequest) -> Result<Principal, HttpProblem> {
     let app = request
         .app_data::<web::Data<HttpAppState>>()
         .expect("the server registers the app state");
@@ -449,7 +473,7 @@ fn unauthenticated(reason: &str) -> HttpProblem {
     HttpProblem::new(ProblemKind::Unauthenticated, detail)
 }
 
-fn bearer(value: &[u8]) -> Option<&[u8]> {
+pub(super) fn bearer(value: &[u8]) -> Option<&[u8]> {
     let (scheme, rest) = value.split_at_checked(7)?;
     scheme.eq_ignore_ascii_case(b"bearer ").then(|| rest.trim_ascii())
 }

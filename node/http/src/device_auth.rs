@@ -159,8 +159,19 @@ pub async fn authenticate_device(
             .call(&device, command, until.saturating_duration_since(Instant::now()))
             .await;
     }
+    check_not_excluded(app, &device).await?;
+    let caller = Caller::Device {
+        of: tenant_id,
+        id: device.device,
+        expires: claim.expires,
+    };
+    Ok((caller, Permissions::of(&[Permission::TelemetryWrite])))
+}
+
+/// Fails if the device must use its edge.
+pub async fn check_not_excluded(app: &HttpAppState, device: &DeviceKey) -> Result<(), HttpProblem> {
     if let Some(services) = &app.config.data_services {
-        let is_excluded = services.edges.hub.excludes(&device).await;
+        let is_excluded = services.edges.hub.excludes(device).await;
         if is_excluded.map_err(|error| HttpProblem::of_call(error, AccessKind::Read))? {
             return Err(HttpProblem::new(
                 ProblemKind::Unauthenticated,
@@ -168,12 +179,7 @@ pub async fn authenticate_device(
             ));
         }
     }
-    let caller = Caller::Device {
-        of: tenant_id,
-        id: device.device,
-        expires: claim.expires,
-    };
-    Ok((caller, Permissions::of(&[Permission::TelemetryWrite])))
+    Ok(())
 }
 
 /// Maps a failed telemetry write to a problem. As over MQTT, a device that was disabled or deleted in the meantime gets
@@ -192,10 +198,29 @@ pub fn unauthenticated_tenant(app: &HttpAppState, request: &HttpRequest) -> Opti
         .filter(|it| *it != app.backend.tenants().borrow().implicit() || !request.headers().contains_key(AUTHORIZATION))
 }
 
+/// The tenant of a login whose user name may name one. `None` if it is unknown, or differs from that in the header.
+pub fn tenant_of_login(app: &HttpAppState, request: &HttpRequest, name: Option<&str>) -> Option<TenantId> {
+    let header = named(request).ok()?;
+    // Any other user name, such as an email address, is free text.
+    let name = name.filter(|name| app.backend.tenants().borrow().by_name(name).is_some());
+    let resolve = |name| resolve_named_tenant(app, request, None, name).ok();
+    let tenant = resolve(name.or(header))?;
+    (header.is_none() || resolve(header) == Some(tenant)).then_some(tenant)
+}
+
 /// Resolves the device's tenant by the same rules as MQTT, with the tenant header in place of the user name.
 fn resolve_tenant(app: &HttpAppState, request: &HttpRequest, host: Option<&str>) -> Result<TenantId, HttpProblem> {
+    resolve_named_tenant(app, request, host, named(request)?)
+}
+
+fn resolve_named_tenant(
+    app: &HttpAppState,
+    request: &HttpRequest,
+    host: Option<&str>,
+    name: Option<&str>,
+) -> Result<TenantId, HttpProblem> {
     let tenants = app.backend.tenants().borrow().clone();
-    let claimed = match (host, named(request)?) {
+    let claimed = match (host, name) {
         (Some(host), _) => app
             .config
             .hub
@@ -218,7 +243,7 @@ fn resolve_tenant(app: &HttpAppState, request: &HttpRequest, host: Option<&str>)
 }
 
 /// Reads the device's current credentials and etag from its shard. The inner error is for operators only.
-async fn credentials(
+pub async fn credentials(
     app: &HttpAppState,
     device: &DeviceKey,
     until: Instant,

@@ -76,7 +76,7 @@ pub async fn post(
 }
 
 /// Charges `messages` to the tenant's quota and runs the command.
-async fn record(
+pub(super) async fn record(
     context: &HttpRequestContext,
     device: &DeviceKey,
     (command, messages): (Command, u64),

@@ -36,7 +36,10 @@ pub async fn answer_probe(request: &ServiceRequest) -> Option<HttpResponse> {
 
 /// The device for which the request sends telemetry, if any tenant has an `ingest` SLO.
 fn telemetry_target(request: &ServiceRequest) -> Option<(&Cluster, &str)> {
-    let (device, rest) = request.path().strip_prefix("/api/v1/devices/")?.split_once('/')?;
+    let (device, rest) = match crate::webhooks::login::gateway_in(request.path()) {
+        Some(gateway) => (gateway, "telemetry"),
+        None => request.path().strip_prefix("/api/v1/devices/")?.split_once('/')?,
+    };
     let services = request
         .app_data::<web::Data<HttpAppState>>()?
         .config

@@ -120,6 +120,7 @@ mod twin;
 mod uploads;
 mod usage;
 mod warnings;
+mod webhooks;
 mod worker;
 
 #[cfg(test)]

@@ -114,6 +114,12 @@ fn audit_denial(response: &ServiceResponse<BoxBody>, operation: String) {
     let Some(app) = request.app_data::<web::Data<HttpAppState>>() else {
         return;
     };
+    if request
+        .extensions()
+        .contains::<crate::webhooks::login::AuditedRefusal>()
+    {
+        return;
+    }
     let principal = request.extensions().get::<Principal>().cloned();
     let by = audit_actor(request, app, principal.as_ref(), operation);
     let kind = response

@@ -97,8 +97,13 @@ struct OperationTraits {
 /// Returns the route's authorization requirement. A test ensures that every documented operation is a route.
 fn needs(path: &str, method: &str) -> AuthRequirement {
     let mut routes = API.iter().chain(OPEN);
-    let route = routes.find(|(known, at, _)| known.as_str().eq_ignore_ascii_case(method) && *at == path);
+    let route = routes.find(|(known, at, _)| known.as_str().eq_ignore_ascii_case(method) && template(at) == path);
     route.map_or(AuthRequirement::Nothing, |(_, _, needs)| *needs)
+}
+
+/// OpenAPI has no notation for a parameter that spans segments.
+fn template(route: &str) -> String {
+    route.replace(":.*}", "}")
 }
 
 fn add_common_parts(operation: &mut Operation, traits: OperationTraits) {
@@ -232,7 +237,7 @@ mod tests {
         let registered: BTreeSet<_> = API
             .iter()
             .chain(OPEN)
-            .map(|(method, path, _)| format!("{} {path}", method.as_str().to_lowercase()))
+            .map(|(method, path, _)| format!("{} {}", method.as_str().to_lowercase(), template(path)))
             .collect();
         let document = json();
         let paths = document["paths"].as_object().unwrap();

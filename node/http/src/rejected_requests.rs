@@ -33,7 +33,7 @@ impl ClientRequest {
         Some(match route {
             // Azure devices poll for their messages.
             "none" if is_write || path.starts_with("/devices/") => Self::Telemetry,
-            _ if is_write && starts("/api/v1/devices/{id}/telemetry") => Self::Telemetry,
+            _ if is_write && (starts("/api/v1/devices/{id}/telemetry") || starts("/api/v1/ingest/")) => Self::Telemetry,
             _ if starts("/api/v1/events") || starts("/api/v1/feeds/") => Self::Subscription,
             _ if starts("/{scope}/registrations/") => Self::Registration,
             _ if starts("/.well-known/est/") => Self::CertificateEnrollment,

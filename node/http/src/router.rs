@@ -24,6 +24,7 @@ use super::{
     feed_routes, feeds, iceberg, individual_enrollments, ingest, jobs, membership, messages, methods, metrics_history,
     models, node, node_control, oidc, policies, probes, query, rejections, restore, retention, rewrap, rules, security,
     series, session, settings, slos, sql, stamps, telemetry, tenants, test_runs, tokens, twin, uploads, usage,
+    webhooks,
 };
 
 macro_rules! resources {
@@ -94,6 +95,8 @@ resources! { ApiPaths describes API, api, "/api",
     "/v1/charts" { post Token(DevicesRead) => charts::post }
     "/v1/telemetry-series" { get Token(DevicesRead) => series::get }
     "/v1/devices/{id}/telemetry/batch" { post Token(Operation::WriteTelemetry.permission()) => ingest::batch }
+    "/v1/ingest/{gateway}" { post Token(Operation::WriteTelemetry.permission()) => webhooks::post }
+    "/v1/ingest/{gateway}/{path:.*}" { post Token(Operation::WriteTelemetry.permission()) => webhooks::post_at_path }
     "/v1/devices/{id}/credentials" {
         get Token(CredentialsManage) => credentials::get,
         put Token(CredentialsManage) => credentials::put

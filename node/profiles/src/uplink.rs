@@ -17,6 +17,8 @@ use crate::expression::{parse_payload, trimmed, Expression, MatchedPublish};
 use crate::{child_id, stream_name, Bindings, PendingReply, Profile, PublishDestination, PublishEntry, TOPIC_PROPERTY};
 
 const MESSAGE_ID_BYTES_MAX: usize = 128;
+const PROBLEM_PROPERTY: &str = "hf-profile-error";
+const PROBLEM_CHARS_MAX: usize = 300;
 
 /// What a message from a device means.
 #[derive(Clone, Debug, PartialEq)]
@@ -68,6 +70,18 @@ pub struct UplinkProblem {
     /// For metrics: `payload`, `child`, `time`, `message_id` or `rid`.
     pub label: &'static str,
     pub detail: String,
+}
+
+impl UplinkProblem {
+    /// The property that records the problem on the stored message.
+    pub fn property(&self) -> (String, String) {
+        let shown = self
+            .detail
+            .chars()
+            .filter(|it| !it.is_control())
+            .take(PROBLEM_CHARS_MAX);
+        (PROBLEM_PROPERTY.to_owned(), shown.collect())
+    }
 }
 
 impl TelemetryFields {

@@ -190,6 +190,7 @@ async fn device_token_only_authorizes_own_telemetry() {
     }
     for (method, path, _) in API.iter().chain(AZURE) {
         let path = path
+            .replace("{gateway}", "desk")
             .replace("{id}", "lamp")
             .replace("{section}", "reported")
             .replace("{id:[^/]+/modules/[^/]+}", "lamp/modules/m");

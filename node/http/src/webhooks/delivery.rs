@@ -1,0 +1,208 @@
+//! Applies a gateway's profile to one webhook request.
+//!
+//! Network servers retry rarely or never. A request that its entry cannot be applied to is therefore stored as telemetry,
+//! with the reason in a property.
+
+use actors::device::{
+    check_telemetry, Command, CommandResponse, DeviceView, ProfileSessionCommand, Refusal, RegistrationStatus,
+    TelemetryMessage, WriteOrigin,
+};
+use actors::id::DeviceKey;
+use actors::ports::{CallError, CallReply};
+use cluster::api::digest_of;
+use cluster::quota::billable_messages;
+use node_api::webhooks::WebhookResult;
+use node_base::observe::mqtt::{PROFILE_FALLBACKS, PROFILE_MESSAGES};
+use node_profiles::{stream_name, Bindings, Profile, TelemetryFields, Uplink, UplinkAction, UplinkProblem};
+
+use crate::context::{unexpected_reply, HttpRequestContext};
+use crate::ingest;
+use crate::problem::{AccessKind, HttpProblem, ProblemKind};
+
+/// Returns after the commit, with the reply of the device actor unless the profile ignores the request.
+pub(super) async fn deliver(
+    context: &HttpRequestContext,
+    gateway: DeviceKey,
+    topic: &str,
+    message: TelemetryMessage,
+) -> Result<(WebhookResult, Option<CallReply>), HttpProblem> {
+    // Before a child is registered.
+    ingest::check_rate_limit(&context.app, gateway.tenant)?;
+    let view = read_view(context, &gateway).await?;
+    let view = view.ok_or_else(|| refused(Refusal::NotRegistered))?;
+    check_enabled(&view)?;
+    let name = view.profile_name().ok_or_else(|| {
+        let detail = "the gateway has no profile; nothing was stored; run `holdfast device update ID --profile NAME`";
+        HttpProblem::new(ProblemKind::Conflict, detail)
+    })?;
+    let profile = node_profile_catalog::find(&context.app.backend.definitions(), gateway.tenant, name)
+        .map_err(|error| HttpProblem::new(ProblemKind::Conflict, error.to_string()))?;
+    let mut delivery = WebhookDelivery {
+        context,
+        topic,
+        uplink: profile.interpret(topic, &message.body, &mut Bindings::default()),
+        device: gateway,
+    };
+    delivery.select_child(&profile).await?;
+    let (to, reply) = delivery.apply(message).await?;
+    let (seq, repeated) = match reply.as_ref().map(|reply| &reply.answer) {
+        Some(CommandResponse::Telemetry { seq, repeated }) => (Some(*seq).filter(|seq| *seq > 0), *repeated),
+        _ => (None, false),
+    };
+    let WebhookDelivery { uplink, device, .. } = delivery;
+    metrics::counter!(PROFILE_MESSAGES, "to" => uplink.entry.map_or("unmatched", |_| to)).increment(1);
+    if let Some(problem) = uplink.problem.as_ref().filter(|_| !repeated) {
+        let (tenant, name) = (context.tenant_name(), name.to_owned());
+        metrics::counter!(PROFILE_FALLBACKS, "tenant" => tenant, "profile" => name, "reason" => problem.label)
+            .increment(1);
+    }
+    let result = WebhookResult {
+        device: device.device.to_string(),
+        to: to.to_owned(),
+        seq,
+        repeated,
+        warning: uplink.problem.map(|problem| problem.detail),
+    };
+    Ok((result, reply))
+}
+
+struct WebhookDelivery<'a> {
+    context: &'a HttpRequestContext,
+    topic: &'a str,
+    uplink: Uplink,
+    /// The gateway, until one of its children has been selected.
+    device: DeviceKey,
+}
+
+impl WebhookDelivery<'_> {
+    /// Registers the child if the profile says so. What concerns any other device stays with the gateway.
+    async fn select_child(&mut self, profile: &Profile) -> Result<(), HttpProblem> {
+        let Some(id) = self.uplink.child.take().filter(|id| *id != self.device.device) else {
+            return Ok(());
+        };
+        let child = DeviceKey::new(self.device.tenant, id);
+        let mut view = read_view(self.context, &child).await?;
+        if view.is_none() && profile.registers_children() {
+            if let Err(refusal) = self.register(&child).await? {
+                self.keep_with_gateway(&child, &format!("failed to register it: {refusal}"));
+                return Ok(());
+            }
+            view = read_view(self.context, &child).await?;
+        }
+        match view {
+            Some(view) if view.gateway.as_ref() == Some(&self.device.device) => {
+                check_enabled(&view)?;
+                self.device = child;
+            }
+            _ => self.keep_with_gateway(&child, "it is not a child of this gateway"),
+        }
+        Ok(())
+    }
+
+    async fn register(&self, child: &DeviceKey) -> Result<Result<(), Refusal>, HttpProblem> {
+        let (context, cluster) = (self.context, &self.context.data_services()?.cluster);
+        let registered = cluster.register_child(&self.device, &child.device, context.actor(), context.remaining());
+        match registered.await {
+            Ok(_) => Ok(Ok(())),
+            Err(CallError::Refused(refusal)) => Ok(Err(refusal)),
+            Err(error) => Err(HttpProblem::of_call(error, AccessKind::Write)),
+        }
+    }
+
+    fn keep_with_gateway(&mut self, child: &DeviceKey, reason: &str) {
+        // A message id may be unique only for its own sensor.
+        if let UplinkAction::Telemetry(TelemetryFields {
+            message_id: Some(id), ..
+        }) = &mut self.uplink.action
+        {
+            *id = derived_id(&(&child.device, &*id));
+        }
+        self.fall_back("registration", format!("device {}: {reason}", child.device));
+    }
+
+    /// Makes the request telemetry, unless it already is.
+    fn fall_back(&mut self, label: &'static str, detail: String) {
+        if !matches!(self.uplink.action, UplinkAction::Telemetry(_)) {
+            self.uplink.action = UplinkAction::Telemetry(TelemetryFields {
+                stream: stream_name(self.topic),
+                ..TelemetryFields::default()
+            });
+        }
+        self.uplink.problem = Some(Box::new(UplinkProblem { label, detail }));
+    }
+
+    /// Also returns where the request went.
+    async fn apply(&mut self, mut message: TelemetryMessage) -> Result<(&'static str, Option<CallReply>), HttpProblem> {
+        let messages = billable_messages(message.body.len());
+        let fields = loop {
+            match self.uplink.action.clone() {
+                UplinkAction::Telemetry(fields) => break fields,
+                UplinkAction::Ignore => return Ok(("ignore", None)),
+                UplinkAction::Reject => {
+                    let detail = "no entry of the gateway's profile matches this path; nothing was stored";
+                    return Err(HttpProblem::new(ProblemKind::TelemetryInvalid, detail));
+                }
+                UplinkAction::Reported {
+                    patch,
+                    if_version: None,
+                } => {
+                    let command = Command::from(ProfileSessionCommand::Report { patch });
+                    match ingest::record(self.context, &self.device, (command, messages)).await {
+                        Err(problem) if INVALID_PATCH.contains(&problem.kind) => {
+                            self.fall_back("patch", problem.detail)
+                        }
+                        reply => return Ok(("reported", Some(reply?))),
+                    }
+                }
+                _ => self.fall_back("connection", "its entry needs an MQTT connection".to_owned()),
+            }
+        };
+        fields.apply(self.topic, &mut message);
+        // The same bytes with the same time can only be a retry.
+        if message.message_id.is_none() && message.device_time.is_some() {
+            message.message_id = Some(derived_id(&(self.topic, message.device_time, &message.body)));
+        }
+        message
+            .properties
+            .extend(self.uplink.problem.as_ref().map(|problem| problem.property()));
+        check_telemetry(&message).map_err(refused)?;
+        let command = Command::RecordTelemetry {
+            origin: WriteOrigin::Operator,
+            telemetry: message,
+        };
+        let reply = ingest::record(self.context, &self.device, (command, messages)).await?;
+        Ok(("telemetry", Some(reply)))
+    }
+}
+
+const INVALID_PATCH: [ProblemKind; 3] = [ProblemKind::TooLarge, ProblemKind::TooDeep, ProblemKind::SectionInvalid];
+
+/// Returns `None` if the device is not registered.
+async fn read_view(context: &HttpRequestContext, device: &DeviceKey) -> Result<Option<Box<DeviceView>>, HttpProblem> {
+    match context
+        .call(device, Command::ReadDevice, AccessKind::Read)
+        .await
+        .map(|reply| reply.answer)
+    {
+        Ok(CommandResponse::Device(view)) => Ok(Some(view)),
+        Ok(other) => Err(unexpected_reply(&other)),
+        Err(problem) if problem.kind == ProblemKind::DeviceNotFound => Ok(None),
+        Err(problem) => Err(problem),
+    }
+}
+
+fn check_enabled(view: &DeviceView) -> Result<(), HttpProblem> {
+    if view.status == RegistrationStatus::Enabled {
+        Ok(())
+    } else {
+        Err(refused(Refusal::Disabled).with("device", view.id.as_str()))
+    }
+}
+
+fn refused(refusal: Refusal) -> HttpProblem {
+    HttpProblem::of_refusal(refusal, AccessKind::Write)
+}
+
+fn derived_id(parts: &impl serde::Serialize) -> String {
+    format!("hf-{:016x}", digest_of(parts))
+}
