@@ -63,6 +63,8 @@ pub enum BenchSection {
     Encryption,
     /// Cost of CBOR, Protobuf, models and anomaly detection; runs only if selected
     Payloads,
+    /// CPU per message through a profile, compared with a native message; runs only if selected
+    Profiles,
     /// CPU cost and lag of replicating to a second stamp that is 150 ms away
     Replication,
     /// Sockets, memory and query requests per node in a cluster of many nodes; runs only on request
@@ -177,6 +179,7 @@ impl BenchArgs {
                     | BenchSection::Capacity
                     | BenchSection::Encryption
                     | BenchSection::Payloads
+                    | BenchSection::Profiles
                     | BenchSection::Sql
             )
         } else {

@@ -31,6 +31,7 @@ mod nats;
 mod nodes;
 mod overload;
 mod payloads;
+mod profiles;
 mod queries;
 mod recorded;
 mod replication;
@@ -135,6 +136,7 @@ const SECTIONS: &[(BenchSection, SectionRunner)] = &[
     (BenchSection::Capacity, Launcher(capacity::measure)),
     (BenchSection::Encryption, Launcher(encryption::measure)),
     (BenchSection::Payloads, Launcher(payloads::measure)),
+    (BenchSection::Profiles, Launcher(profiles::measure)),
     (BenchSection::Edge, Launcher(edge::measure)),
     (BenchSection::Nodes, Launcher(nodes::measure)),
     (BenchSection::Sql, Launcher(sql::measure)),

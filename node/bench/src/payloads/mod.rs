@@ -1,7 +1,7 @@
 //! Measures the cost of decoders, models and anomaly detection. The same readings are sent in alternating set-ups.
 
-mod publisher;
-mod readings;
+pub mod publisher;
+pub mod readings;
 
 use actors::rules::{DetectorInput, DetectorKind, DetectorSettings, DeviceRuleState};
 use chaos::harness::{ClusterLauncher, HarnessError, Interrupt};
@@ -11,8 +11,8 @@ use node_api::models::ModelAssignmentBody;
 use serde_json::{json, Map};
 
 use crate::report::BenchReport;
-use crate::{workers, BenchArgs};
-use publisher::BurstPublisher;
+use crate::BenchArgs;
+use publisher::{BurstPublisher, NATIVE_TOPIC};
 
 const NAME: &str = "bench";
 const MODEL: &str = "dtmi:holdfast:Bench;1";
@@ -95,14 +95,11 @@ async fn cpu_per_message(
     setup: PayloadSetup,
     interrupt: &Interrupt,
 ) -> Result<f64, HarnessError> {
-    let mut publisher = BurstPublisher::connect(&cluster.mqtt(), args.devices, readings::encoded(setup.format)).await?;
+    let payloads = readings::encoded(setup.format);
+    let mut publisher = BurstPublisher::connect(&cluster.mqtt(), args.devices, NATIVE_TOPIC, payloads).await?;
     let defined = define(&cluster.clients()[0], setup).await;
     defined.map_err(|error| HarnessError::new("failed to set up the tenant", error))?;
-    publisher.publish(args.warm_up, interrupt).await?;
-    let nodes = cluster.processes()?;
-    let before = workers::total_cpu_time(&nodes);
-    let acked = publisher.publish(args.time, interrupt).await?;
-    Ok(workers::total_cpu_time(&nodes).saturating_sub(before).as_secs_f64() * 1e6 / acked as f64)
+    publisher.cpu_per_message(args, cluster, interrupt).await
 }
 
 async fn define(client: &ApiClient, setup: PayloadSetup) -> Result<(), ClientError> {

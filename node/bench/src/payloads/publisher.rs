@@ -5,11 +5,16 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use chaos::harness::{HarnessError, Interrupt};
+use chaos::local_cluster::LocalCluster;
 use simulator::clients::mqtt::SimMqttClient;
 use simulator::clients::within;
 use simulator::protocol::{SimConnectOptions, SimMqttVersion};
 use tokio::io::AsyncReadExt;
 
+use crate::{workers, BenchArgs};
+
+pub const ID_PREFIX: &str = "bench";
+pub const NATIVE_TOPIC: &str = "devices/{id}/telemetry";
 /// Messages in flight per device.
 const WINDOW: u16 = 16;
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -22,20 +27,40 @@ pub struct BurstPublisher {
 }
 
 impl BurstPublisher {
-    pub async fn connect(endpoints: &[SocketAddr], count: u32, payloads: Vec<Vec<u8>>) -> Result<Self, HarnessError> {
+    /// Connects the devices that [`crate::bulk::register`] would name. `{id}` in `topic` is replaced by their IDs.
+    pub async fn connect(
+        endpoints: &[SocketAddr],
+        count: u32,
+        topic: &str,
+        payloads: Vec<Vec<u8>>,
+    ) -> Result<Self, HarnessError> {
         let mut devices = Vec::new();
-        for (number, endpoint) in (0..count).zip(endpoints.iter().cycle()) {
-            let id = format!("bench-{number}");
+        for (number, endpoint) in (1..=count).zip(endpoints.iter().cycle()) {
+            let id = format!("{ID_PREFIX}-{number}");
             let options = SimConnectOptions::new(&id, 0);
             let client = within(TIMEOUT, SimMqttClient::open(*endpoint, SimMqttVersion::V311, &options)).await;
             let client = client.map_err(|error| HarnessError::new("failed to connect a device", error))?;
-            devices.push((client, format!("devices/{id}/telemetry")));
+            devices.push((client, topic.replace("{id}", &id)));
         }
         Ok(Self { devices, payloads })
     }
 
+    /// Warms up, then returns the CPU time of all nodes per message, in microseconds.
+    pub async fn cpu_per_message(
+        &mut self,
+        args: &BenchArgs,
+        cluster: &LocalCluster,
+        interrupt: &Interrupt,
+    ) -> Result<f64, HarnessError> {
+        self.publish(args.warm_up, interrupt).await?;
+        let nodes = cluster.processes()?;
+        let before = workers::total_cpu_time(&nodes);
+        let acked = self.publish(args.time, interrupt).await?;
+        Ok(workers::total_cpu_time(&nodes).saturating_sub(before).as_secs_f64() * 1e6 / acked as f64)
+    }
+
     /// Returns the number of messages, all of which are acknowledged.
-    pub async fn publish(&mut self, duration: Duration, interrupt: &Interrupt) -> Result<usize, HarnessError> {
+    async fn publish(&mut self, duration: Duration, interrupt: &Interrupt) -> Result<usize, HarnessError> {
         let failed = |error: io::Error| HarnessError::new("failed to publish", error);
         let end = Instant::now() + duration;
         let mut sent = 0;

@@ -1,4 +1,4 @@
-//! The same readings in JSON, CBOR and Protobuf.
+//! The same readings in JSON, CBOR and Protobuf, and one of their values as text.
 
 use std::collections::BTreeMap;
 
@@ -32,6 +32,7 @@ pub fn encoded(format: &str) -> Vec<Vec<u8>> {
         let mut bytes = Vec::new();
         match format {
             "json" => serde_json::to_writer(&mut bytes, &values).expect("numbers can be serialized"),
+            "text" => bytes = value(0).to_string().into_bytes(),
             "cbor" => minicbor::encode(&values, &mut bytes).expect("numbers can be serialized"),
             _ => (1..)
                 .zip(values.values())
