@@ -52,7 +52,7 @@ pub async fn put(
 ) -> Result<HttpResponse, HttpProblem> {
     KIND.check_name(&name)?;
     let text = crate::rules::rule_json(&body)?;
-    let parsed = web::block(move || DefinitionDraft::parse(&name, text)).await;
+    let parsed = web::block(move || DefinitionDraft::<PayloadDecoder>::parse(&name, text)).await;
     let (draft, decoder) = parsed.map_err(|_| InvalidDefinition("descriptor: the set is malformed".to_owned()))??;
     let format = decoder.format();
     if context.app.backend.level() < format.level() {
