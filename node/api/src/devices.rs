@@ -23,6 +23,10 @@ pub struct DeviceUpdateBody {
     #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub profile: Option<Option<String>>,
+    /// Replaces the device's credentials, and requires the permission `credentials:manage`. It is never returned.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub password: Option<crate::credentials::DevicePassword>,
 }
 
 /// Distinguishes null, which clears the field, from an omitted field, which leaves it unchanged.

@@ -4,6 +4,7 @@ mod bulk;
 mod invoke;
 mod keys;
 mod list;
+mod password;
 mod rejected;
 pub mod series;
 mod target;
@@ -14,6 +15,8 @@ pub(super) use keys::DeviceKeySlot;
 pub use node_local::access::client;
 pub use target::ClusterTarget;
 pub use watch::format_event;
+
+use std::path::PathBuf;
 
 use actors::device::RegistrationStatus;
 use actors::id::DeviceId;
@@ -67,7 +70,8 @@ pub struct ConditionalDeviceArgs {
 pub enum DeviceCommand {
     /// Register a new device
     #[command(
-        after_help = "Example:\n  holdfast device create lamp-1 --dir /tmp/hf\n  holdfast device create plug-1 --profile tasmota"
+        after_help = "Example:\n  holdfast device create lamp-1 --dir /tmp/hf\n  holdfast device create plug-1 --profile tasmota \
+             --password-file password.txt"
     )]
     Create {
         #[command(flatten)]
@@ -81,6 +85,9 @@ pub enum DeviceCommand {
         /// Profile that maps the device's own topics, such as tasmota; see `holdfast profile list`
         #[arg(long, value_name = "NAME", value_parser = crate::value_parsers::trimmed)]
         profile: Option<String>,
+        /// File with the password with which the device logs in; `-` is standard input
+        #[arg(long, value_name = "FILE")]
+        password_file: Option<PathBuf>,
     },
     /// Show a device
     #[command(after_help = "Example:\n  holdfast device show lamp-1 --output json")]
@@ -116,7 +123,7 @@ pub enum DeviceCommand {
         #[command(flatten)]
         device: ConditionalDeviceArgs,
         /// Whether the device may connect
-        #[arg(long, value_enum, required_unless_present_any = ["gateway", "no_gateway", "profile", "no_profile"])]
+        #[arg(long, value_enum, required_unless_present_any = ["gateway", "no_gateway", "profile", "no_profile", "password_file"])]
         status: Option<StatusArg>,
         /// Gateway device that may act for this device
         #[arg(long, value_name = "ID", conflicts_with = "no_gateway")]
@@ -130,6 +137,9 @@ pub enum DeviceCommand {
         /// Remove the profile
         #[arg(long)]
         no_profile: bool,
+        /// File with a password that replaces the device's credentials and ends its connection; `-` is standard input
+        #[arg(long, value_name = "FILE")]
+        password_file: Option<PathBuf>,
     },
     /// Delete a device with its twin and telemetry
     #[command(after_help = "Example:\n  holdfast device delete lamp-1\n  holdfast device delete lamp-1 --erase")]
@@ -237,12 +247,14 @@ pub async fn run(command: DeviceCommand, format: Format) -> Result<(), CliError>
             status,
             gateway,
             profile,
+            password_file,
         } => {
             let client = client(&one.target)?;
             let body = DeviceUpdateBody {
                 status: Some(status.into()),
                 gateway: Some(parse_gateway(gateway)?),
                 profile: profile.map(Some),
+                password: password_file.as_deref().map(password::read).transpose()?,
             };
             show_device(output, &client.create_device(&one.id, &body).await?.raw);
         }
@@ -257,12 +269,14 @@ pub async fn run(command: DeviceCommand, format: Format) -> Result<(), CliError>
             no_gateway,
             profile,
             no_profile,
+            password_file,
         } => {
             let gateway = parse_gateway(gateway)?;
             let patch = DeviceUpdateBody {
                 status: status.map(Into::into),
                 gateway: (gateway.is_some() || no_gateway).then_some(gateway),
                 profile: (profile.is_some() || no_profile).then_some(profile),
+                password: password_file.as_deref().map(password::read).transpose()?,
             };
             update(device, patch, output).await?;
         }

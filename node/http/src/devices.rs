@@ -88,12 +88,13 @@ pub async fn put(
         body.object(&[JSON])?
     };
     let assignment = assignment(&context, &body).await?;
+    let credentials = crate::passwords::of_registration(&context, &device, body.password.as_ref()).await?;
     let put = |condition| {
         let command = Command::PutDevice {
             status: body.status.unwrap_or_default(),
             condition,
             gateway: body.gateway.clone().flatten(),
-            credentials: None,
+            credentials: credentials.clone(),
         };
         command.with_assignment(assignment.clone())
     };
@@ -216,11 +217,12 @@ pub async fn patch(
     let device = context.device(&id)?;
     let body: DeviceUpdateBody = body.object(&[MERGE_PATCH, JSON])?;
     let assignment = assignment(&context, &body).await?;
+    let credentials = crate::passwords::of_registration(&context, &device, body.password.as_ref()).await?;
     let command = Command::PatchDevice {
         status: body.status,
         condition: if_match(&context)?,
         gateway: body.gateway,
-        credentials: None,
+        credentials,
     };
     let command = command.with_assignment(assignment);
     let reply = context.call(&device, command, AccessKind::Write).await?;

@@ -1,12 +1,16 @@
 //! Converts the password in a request into the credentials to store.
 
 use actors::device::{DeviceCredentials, PasswordHash};
+use actors::id::DeviceKey;
 use actors::level::Level;
 use node_api::credentials::DevicePassword;
+use node_auth::access::permission::Permission;
 use node_auth::login::PasswordHashError;
 use tokio::time::Instant;
 
+use super::auth::require_permission;
 use super::context::HttpRequestContext;
+use super::credentials::read_unaudited;
 use super::enrollments::invalid_field;
 use super::problem::{AccessKind, HttpProblem, ProblemKind};
 
@@ -30,6 +34,22 @@ pub(super) async fn credentials(
         (Some(_), Some(_)) => return Err(invalid_field("password", "cannot be combined with password_hash")),
     };
     Ok(DeviceCredentials::Password(hash.to_secret()))
+}
+
+/// The credentials for the field `password` of a registration. `None` leaves them unchanged.
+pub(super) async fn of_registration(
+    context: &HttpRequestContext,
+    device: &DeviceKey,
+    password: Option<&DevicePassword>,
+) -> Result<Option<Box<DeviceCredentials>>, HttpProblem> {
+    if password.is_none() {
+        return Ok(None);
+    }
+    require_permission(&context.principal, Permission::CredentialsManage)?;
+    let current = read_unaudited(context, device).await?;
+    Ok(Some(Box::new(
+        credentials(context, (password, None), current.as_ref()).await?,
+    )))
 }
 
 /// The hash in unwrapped credentials.

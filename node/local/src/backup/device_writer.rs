@@ -121,6 +121,7 @@ impl DeviceApi<'_> {
             status: Some(status),
             gateway: Some(registration.gateway.clone()),
             profile: profile.map(|name| Some(name.to_owned())),
+            password: None,
         };
         let (disabled, restored) = (
             with_status(RegistrationStatus::Disabled),
