@@ -2,7 +2,7 @@
 
 use actix_web::{web, HttpResponse};
 use actors::audit::AuditOrigin;
-use actors::device::{Command, DeviceCredentials, NewDevice, RegistrationStatus};
+use actors::device::{AssignmentChange, Command, DeviceCredentials, NewDevice, RegistrationStatus};
 use actors::id::DeviceKey;
 use cluster::admin::test_run_detail;
 use cluster::catalog::test_runs::run_of_author;
@@ -22,7 +22,7 @@ use crate::context::HttpRequestContext;
 use crate::device_imports::{device_id, QUOTA_MARGIN};
 use crate::devices::remaining_device_quota;
 use crate::problem::{AccessKind, HttpProblem, ProblemKind};
-use crate::{credentials, large_body};
+use crate::{credentials, large_body, profiles};
 
 /// The devices that are created concurrently after one check of the run's state.
 const ADMITTED_DEVICES_MAX: u64 = 250;
@@ -100,7 +100,13 @@ pub async fn create_devices(
         let detail = format!("a request creates at most {TEST_DEVICES_MAX} devices; nothing was done");
         return Err(HttpProblem::new(ProblemKind::InvalidBody, detail));
     }
-    let devices = body.devices.into_iter().map(|spec| new_device(&context, spec));
+    let mut names: Vec<&str> = body.devices.iter().filter_map(|spec| spec.profile.as_deref()).collect();
+    names.dedup();
+    profiles::prepare_assignment(&context, &names).await?;
+    names
+        .iter()
+        .try_for_each(|name| profiles::check_known(&context, name))?;
+    let devices = body.devices.into_iter().map(|spec| new_device(&context, &id, spec));
     let mut devices = devices.collect::<Result<Vec<_>, _>>()?.into_iter();
     let summary = serde_json::json!({ "devices": devices.len() });
     context.audit_request(&format!("test run {id}"), &summary);
@@ -115,8 +121,8 @@ pub async fn create_devices(
         // If the quota is exhausted, the cluster rejects each creation.
         let remaining = remaining_device_quota(&context).await.filter(|count| *count > 0);
         let count = remaining.unwrap_or(u64::MAX).min(ADMITTED_DEVICES_MAX);
-        let creations = devices.by_ref().take(count as usize).map(|(device, new)| {
-            let (context, command) = (&context, Command::CreateTestDevice(Box::new(new), id.to_string()));
+        let creations = devices.by_ref().take(count as usize).map(|(device, command)| {
+            let context = &context;
             async move { (context.call(&device, command, AccessKind::Write).await, device) }
         });
         for (result, device) in join_all(creations).await {
@@ -244,7 +250,11 @@ fn named_run(context: &HttpRequestContext) -> Result<Option<&str>, HttpProblem> 
     value.transpose().map_err(invalid)
 }
 
-fn new_device(context: &HttpRequestContext, spec: TestDeviceSpec) -> Result<(DeviceKey, NewDevice), HttpProblem> {
+fn new_device(
+    context: &HttpRequestContext,
+    run: &str,
+    spec: TestDeviceSpec,
+) -> Result<(DeviceKey, Command), HttpProblem> {
     let credentials = match (spec.primary_key, spec.primary_thumbprint) {
         (None, None) => None,
         (key @ Some(_), None) => Some(DeviceCredentials::Keys {
@@ -269,7 +279,12 @@ fn new_device(context: &HttpRequestContext, spec: TestDeviceSpec) -> Result<(Dev
         credentials: credentials.map(Box::new),
         writes: Vec::new(),
     };
-    Ok((DeviceKey::new(context.tenant, device_id("id", &spec.id)?), new))
+    let assignment = AssignmentChange {
+        profile: spec.profile.map(|name| Some(name.into())),
+        ..AssignmentChange::default()
+    };
+    let command = Command::CreateTestDevice(Box::new(new), run.to_owned()).with_assignment(assignment);
+    Ok((DeviceKey::new(context.tenant, device_id("id", &spec.id)?), command))
 }
 
 async fn acquire(context: &HttpRequestContext, id: &str, resource: &TestResource) -> Result<(), HttpProblem> {
