@@ -17,6 +17,7 @@ mod registry;
 mod sections;
 mod session;
 mod settings;
+mod sparkplug;
 mod telemetry;
 mod test_devices;
 mod withdrawal;

@@ -1,21 +1,26 @@
 //! What a profile learns about a device at run time. The profile's name is in [`super::ProfileAssignment`]. Everything
 //! here requires [`crate::level::Level::PROFILES`], and the order of variants and fields is the storage format.
 
+use std::sync::Arc;
+
 use serde::{Deserialize, Serialize};
 
 use super::{Command, DeviceState, Event, ProfileSessionCommand, ProfileSessionEvent, ProfileSessionState};
 use crate::id::DeviceId;
+use crate::payload::sparkplug::BirthTable;
 
 /// Stored in a separate row, unless it is the default. An edge and upstream each have their own.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct DeviceProfileState {
     pub session: ProfileSessionState,
+    /// The latest Sparkplug B birth.
+    pub birth: Option<Arc<BirthTable>>,
 }
 
 impl DeviceProfileState {
     /// Estimated, for the limits of caches.
     pub fn heap_bytes(&self) -> usize {
-        size_of::<Self>() + self.session.heap_bytes()
+        size_of::<Self>() + self.session.heap_bytes() + self.birth.as_deref().map_or(0, BirthTable::bytes)
     }
 }
 
@@ -33,6 +38,7 @@ pub enum ProfileEvent {
     /// The device has another profile, or none.
     Cleared,
     Session(ProfileSessionEvent),
+    BirthChanged(Option<Arc<BirthTable>>),
 }
 
 impl ProfileEvent {
@@ -41,6 +47,7 @@ impl ProfileEvent {
         match self {
             Self::Cleared => **profile = DeviceProfileState::default(),
             Self::Session(event) => event.apply(state),
+            Self::BirthChanged(table) => profile.birth.clone_from(table),
         }
         state.profile.take_if(|it| **it == DeviceProfileState::default());
     }

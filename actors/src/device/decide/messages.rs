@@ -27,6 +27,8 @@ impl DecisionContext<'_> {
             None if messages.contains_id(&message.id) => return Err(Refusal::MessageIdTaken),
             None => {}
         }
+        let typed = self.typed_command(message)?;
+        let message = typed.as_ref().unwrap_or(message);
         let mut draft = self.draft();
         draft.expire();
         draft.check_capacity()?;

@@ -261,7 +261,9 @@ impl DecisionContext<'_> {
         events: &mut Vec<Event>,
     ) -> Result<(), Refusal> {
         let stored = self.subscriptions();
-        let is_mark = |filter: &str| topic::is_marker(filter);
+        // A Sparkplug B node may subscribe once for each of its devices.
+        let has_profile = self.state.profile_name().is_some();
+        let is_mark = |filter: &str| topic::is_marker(filter) || has_profile && filter.starts_with("spBv1.0/");
         let marks = stored.iter().filter(|stored| is_mark(&stored.filter)).count();
         // Count while iterating, so that the limit also bounds the quadratic comparison.
         let mut counts = [stored.len() - marks, marks];

@@ -244,6 +244,10 @@ impl DecisionContext<'_> {
         let message_ids_max = u16::try_from(self.policy.message_ids_max).unwrap_or(u16::MAX);
         self.enforce_row_limit(seq, events);
         events.extend(self.place_reading(arrival.position));
+        let mut telemetry = telemetry.clone();
+        // A batch repeats messages that were resolved before, or comes from an operator.
+        let is_live = arrival.ordinal > 0 || arrival.will || arrival.position.is_some();
+        let birth = is_live.then(|| self.resolve_sparkplug(&mut telemetry, arrival.position.is_some()));
         events.push(Event::TelemetryRecorded(Box::new(TelemetryRecorded {
             seq,
             ordinal: arrival.ordinal,
@@ -251,8 +255,9 @@ impl DecisionContext<'_> {
             packet: arrival.packet,
             message_ids_max: if arrival.by_key { 0 } else { message_ids_max },
             packet_ids_max: u16::try_from(self.policy.packet_ids_max).unwrap_or(u16::MAX),
-            telemetry: telemetry.clone(),
+            telemetry,
         })));
+        events.extend(birth.flatten());
     }
 
     /// Trims in batches of 1/16 of the limit, so that not every message causes a second event.
