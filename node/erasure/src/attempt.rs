@@ -69,7 +69,8 @@ impl<'a> ErasureAttempt<'a> {
             return Ok(false);
         }
         let resent = self.service.erase_resent(&self.targets, &mut self.progress).await;
-        let status = self.erase_shards().await.and(resent);
+        let aliases = self.erase_aliases().await;
+        let status = aliases.and(self.erase_shards().await).and(resent);
         self.update(&[Feeds], status).await?;
         if !self.progress.are_done(&[Backups]) {
             let recorded = self.service.record_in_backups(&self.targets).await;
@@ -101,6 +102,14 @@ impl<'a> ErasureAttempt<'a> {
             self.update(&[Uploads], status).await?;
         }
         Ok(!self.has_failed)
+    }
+
+    async fn erase_aliases(&self) -> Result<()> {
+        if self.targets.messages.is_some() || self.progress.are_done(&[Feeds]) {
+            return Ok(());
+        }
+        let (cluster, targets, mode) = (&self.service.cluster, &self.targets, ScanMode::Erase);
+        ReplicaScan { cluster, targets, mode }.erase_aliases().await
     }
 
     /// A shard that fails does not delay the others.

@@ -149,6 +149,29 @@ impl ReplicaScan<'_> {
         Ok(matches)
     }
 
+    /// Deletes the login aliases that an interrupted deletion has left, or that belong to a moved copy.
+    pub async fn erase_aliases(&self) -> Result<()> {
+        let (targets, end) = (self.targets, || tokio::time::Instant::now() + DEADLINE);
+        let devices = BTreeSet::from_iter(targets.devices.keys().cloned());
+        for link in when_idle(|| self.cluster.find_aliases(targets.tenant, &devices, end())).await? {
+            let until = targets.devices[&link.parent];
+            if self.has_moved() {
+                let device = DeviceKey::new(targets.tenant, link.device);
+                let shard = self.cluster.shard_of(&device);
+                self.apply_to_moved_copy(shard, ErasureStep::MovedDevice { device, until })
+                    .await?;
+            } else {
+                let device = DeviceKey::new(targets.tenant, link.parent);
+                match self.cluster.release_alias(&device, &link.device, end()).await {
+                    // A standby receives the deletion from the active stamp.
+                    Ok(()) | Err(CallError::Refused(Refusal::TenantInactive)) => {}
+                    Err(error) => return Err(error.into()),
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Scans a node's replica once it has applied all acknowledged writes, and reports each page's matches.
     pub async fn run(&self, node: NodeId, shard: ShardId, found: &mut dyn FnMut(StorageTier, u64)) -> Result<()> {
         let sections = searched_sections(RowGroup::of(shard));

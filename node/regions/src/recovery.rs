@@ -6,6 +6,7 @@
 
 mod catalog;
 mod device;
+mod logins;
 mod modules;
 #[cfg(test)]
 mod tests;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use actors::device::{CommandResponse, DeviceState, Refusal};
-use actors::edge::{EdgeCommand, EdgeQueue, EdgeRecord, RecordBody, RecordOffer, RecordUpload, SentRule};
+use actors::edge::{EdgeCommand, EdgeQueue, EdgeRecord, RecordBody, RecordOffer, RecordUpload, SentRule, StateRecord};
 use actors::id::{DeviceId, DeviceKey};
 use actors::ports::CallError;
 use actors::time::Timestamp;
@@ -193,6 +193,13 @@ impl EdgeHub {
             .first()
             .filter(|_| is_held)
             .map(|it| (it.number, RefusalReason::Held));
+        let gateway = records.iter().find_map(|it| match &it.body {
+            RecordBody::State(StateRecord::ChildRegistered { gateway }) => Some(gateway),
+            _ => None,
+        });
+        if let Some(gateway) = gateway.filter(|_| !is_held) {
+            Box::pin(self.register_child(context.edge, gateway, &key.device)).await?;
+        }
         for upload in commands(context, records) {
             if outcome.refused.is_none() {
                 self.store_upload(context, key, upload, &mut outcome).await?;

@@ -9,6 +9,7 @@ mod ingest;
 mod monitor;
 mod operations;
 mod polls;
+mod registrations;
 mod registry;
 mod sent;
 mod settings;

@@ -17,6 +17,7 @@ mod diagnostics;
 mod erasures;
 mod forwarding;
 mod images;
+mod logins;
 mod logs;
 mod operations;
 mod parking;

@@ -312,7 +312,14 @@ impl EdgeUplink {
                             FetchResult::Device(snapshot, images) => {
                                 self.update_mirror((id, state), (sync(snapshot), whole), &images).await
                             }
-                            FetchResult::OutOfScope => self.apply(id, EdgeCommand::Remove).await.map(|()| (0, None)),
+                            // Upstream has not received or not accepted the registration yet.
+                            FetchResult::OutOfScope if state.is_local_child() && confirmed_proposal != proposal => {
+                                Ok((proposal, None))
+                            }
+                            FetchResult::OutOfScope => {
+                                self.apply(id, EdgeCommand::Remove).await?;
+                                self.release_login(id, state, None).await.map(|()| (0, None))
+                            }
                             FetchResult::Failed(reason) => Err(EdgeError::Unavailable(reason)),
                         }
                     }
@@ -383,7 +390,11 @@ impl EdgeUplink {
             })),
             None => EdgeCommand::Sync(Box::new(sync)),
         };
-        let state = call_for_state(&self.cluster, &key, command).await?;
+        let assignment = whole.as_ref().and_then(|(extras, _)| extras.assignment.as_ref());
+        self.claim_login(id, assignment.and_then(|it| it.login.as_ref()))
+            .await?;
+        let (before, state) = (state, call_for_state(&self.cluster, &key, command).await?);
+        self.release_login(id, before, state.login()).await?;
         if is_disabled {
             self.cluster.reconcile_modules(&key, Instant::now() + DEADLINE).await?;
         }

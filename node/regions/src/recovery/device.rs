@@ -21,10 +21,12 @@ impl StampService {
     ) -> Result<Vec<Conflict>> {
         let (changes, mut found) = (&tail.changes, Vec::new());
         if tail.needs_changes_command() {
+            let alias = self.current_alias(key).await?;
             if let Err(refusal) = self.reapply(key, RecoveryCommand::Changes(changes.clone())).await? {
                 found.push(Conflict::new(Some(&key.device), "changes", &refusal.to_string(), None));
             }
             self.withdraw_modules(key, changes).await?;
+            self.follow_login(key, alias).await?;
         }
         let mut edge = None;
         // The final comparison lists what the following commands leave out or reject.

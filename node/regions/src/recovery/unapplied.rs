@@ -2,7 +2,7 @@
 //! All functions are pure.
 
 use actors::device::{
-    unmerged_changes, DeviceRegistration, DeviceState, RecoveredChanges, TwinSection, UnmergedChanges,
+    unmerged_changes, DeviceRegistration, DeviceState, Login, RecoveredChanges, TwinSection, UnmergedChanges,
 };
 use actors::edge::EdgeIdentity;
 use actors::id::DeviceId;
@@ -43,6 +43,21 @@ pub(super) fn conflicts(device: &DeviceId, tail: &DeviceTail, state: &DeviceStat
     }
     if is_deleted {
         return found;
+    }
+    if let Some(theirs) = changes.registration.as_ref().filter(|_| tail.has_new_assignment) {
+        let theirs = theirs.assignment.as_deref().cloned().unwrap_or_default();
+        if state.profile_name() != theirs.profile.as_deref() {
+            found.push(conflict("profile", CHANGED_ON_BOTH, theirs.profile.as_deref()));
+        }
+        if state.login() != theirs.login.as_ref() {
+            let reason = "the registration was also changed after the failover, or another device has the login; a \
+                          token is not listed";
+            found.push(conflict(
+                "login",
+                reason,
+                theirs.login.as_ref().and_then(Login::as_name),
+            ));
+        }
     }
     if tail.has_new_enrollment && group_of(&state.registration) != group_of(&changes.registration) {
         found.push(conflict("enrollment", CHANGED_ON_BOTH, group_of(&changes.registration)));
