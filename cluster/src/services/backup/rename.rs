@@ -153,7 +153,7 @@ fn new_value(kind: RowKind, (key, value): (&[u8], &[u8]), rename: &DefaultRename
         | ManifestHead | ManifestRecord | ManifestChange | MeteringEnabled | UsageReading | UsageQuarter | UsageDay
         | UsageMidnight | DeletedActivity | SloHead | SloInterval | OutboxRecords | OutboxHeads | ReplicationState
         | EnrollmentGroup | DefinitionsHead | JobsHead | Job | JobDeviceList | Configuration | CatalogAuditRecord
-        | CatalogAuditHead | RootKey | FeatureLevel => Ok(None),
+        | CatalogAuditHead | RootKey | FeatureLevel | ProfileState => Ok(None),
     }
 }
 
