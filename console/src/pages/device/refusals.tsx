@@ -21,7 +21,8 @@ const CAUSES = new Map([
   ['not-from-this-machine', 'only local clients may connect without credentials'],
   ['token-of-another', 'the token is for another device or host'],
   ['token-ended', 'the token has expired'],
-  ['key-in-the-clear', 'the key was sent without TLS'],
+  ['key-in-the-clear', 'no TLS, and the address is not in listen.plaintext_networks'],
+  ['too-many-failures', 'too many failed logins from this address'],
 ]);
 
 function cause({ after }: AuditRecord): string {
