@@ -511,6 +511,14 @@ groups:
           summary: "Sign-ins with the identity provider are failing"
           runbook: docs/operations.md#holdfastsigninsfailing
 
+      - alert: HoldfastLoginsLimited
+        expr: sum by (job, instance) (increase(holdfast_password_logins_total{result=~"limited|busy"}[5m])) > 0
+        for: 10m
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $labels.instance }} keeps limiting logins with passwords"
+          runbook: docs/operations.md#holdfastloginslimited
+
       - alert: HoldfastProxyHeadersRejected
         expr: sum by (job, instance, listener) (increase(holdfast_proxy_headers_total{result=~"invalid|timeout"}[5m])) > 5
         for: 10m

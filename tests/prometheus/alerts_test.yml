@@ -242,6 +242,22 @@ tests:
               summary: The profile plug of tenant t cannot map some messages
               runbook: docs/operations.md#holdfastprofilefallbacks
 
+  - name: a client that keeps guessing passwords
+    interval: 1m
+    input_series:
+      - series: 'holdfast_password_logins_total{job="holdfast", instance="a", result="limited"}'
+        values: '0+60x20'
+      - series: 'holdfast_password_logins_total{job="holdfast", instance="b", result="wrong"}'
+        values: '0+6x20'
+    alert_rule_test:
+      - eval_time: 15m
+        alertname: HoldfastLoginsLimited
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: holdfast, instance: a }
+            exp_annotations:
+              summary: a keeps limiting logins with passwords
+              runbook: docs/operations.md#holdfastloginslimited
+
   - name: a shard that has repeated leader elections
     interval: 15s
     input_series:

@@ -10,7 +10,7 @@ KNOWN_FAILURES: list[tuple[list[str], str, str]] = []
 
 EXPORTED = {
     *("devices", "device count", "gateways", "tags and desired"),
-    *("credentials", "issued certificates", "modules", "module credentials"),
+    *("credentials", "password", "issued certificates", "modules", "module credentials"),
 }
 
 # What an operation is not meant to carry, or an erasure to remove.

@@ -30,6 +30,7 @@ SHARDS = 2
 PUMPS = [f"pump-{number}" for number in range(6)]
 MODULES = [f"{pump}%2Fmodules%2Fagent" for pump in PUMPS]
 KEY = base64.b64encode(b"the key of every pump").decode()
+PASSWORD = "grün"
 MODEL = "dtmi:acme:Pump;1"
 
 DEFINITIONS: dict[str, object] = {
@@ -244,6 +245,7 @@ class Fixture(ExitStack):
         EstClient(home, self.tenant).request(derived(KEY, "meter"))
         for device in ("gauge", *PUMPS, *MODULES):
             home.register(device)
+        home.api("PUT", "devices/socket", {"password": PASSWORD})
         home.write_twin("shared", {"before": 1})
         home.api("POST", "devices/gauge/telemetry", {"level": 1})
         for pump, module in zip(PUMPS, MODULES, strict=True):

@@ -8,7 +8,8 @@ from typing import Any
 
 from certificates import EstClient
 from polling import eventually
-from state_fixture import EDGE, KEY, MODEL, MODULES, PUMPS, Cluster, Fixture
+from raw_clients import RawMqtt, dial
+from state_fixture import EDGE, KEY, MODEL, MODULES, PASSWORD, PUMPS, Cluster, Fixture
 
 Reader = Callable[[Cluster, Fixture], list[Any]]
 
@@ -119,6 +120,14 @@ def sessions(cluster: Cluster, _: Fixture) -> list[Any]:
         return ["resumed"] if client.user_data_get() else []
 
 
+def password(cluster: Cluster, _: Fixture) -> list[Any]:
+    with dial(cluster.file()["nodes"][0]["mqtt"]) as stream:
+        code = RawMqtt(stream).connect("socket", PASSWORD, f"socket@{cluster.tenant}")
+    path = "devices/socket"
+    eventually("the socket disconnects", lambda: cluster.api("GET", path)["connection"]["state"] != "connected")
+    return [code == 0, cluster.api("GET", path)["credentials"]]
+
+
 def rule_state(cluster: Cluster, _: Fixture) -> list[Any]:
     """A higher level raises an alarm only if the rule remembers the previous one."""
     cluster.api("POST", "devices/gauge/telemetry", {"level": 2})
@@ -141,6 +150,7 @@ PROBES = {
     "devices": Probe(per_device("", "id", "status", "created_at", "etag")),
     "device count": Probe(device_count),
     "credentials": Probe(per_device("/credentials")),
+    "password": Probe(password, writes=True),
     "issued certificates": Probe(per_device("/credentials", devices=["meter"])),
     "modules": Probe(per_device("/twin", "desired", devices=MODULES)),
     "module credentials": Probe(per_device("/credentials", devices=MODULES)),

@@ -95,6 +95,7 @@ mod operator_shared_limits;
 mod operator_tenants;
 mod operator_tokens;
 mod operator_tools;
+mod passwords;
 mod production_targets;
 mod profile_management;
 mod public_names;

@@ -161,6 +161,7 @@ async fn read(
             password,
             password_hash,
         } => {
+            crate::passwords::require_level(context).await?;
             let current = read_unaudited(context, device).await?;
             let given = (password.as_ref(), password_hash.as_deref());
             crate::passwords::credentials(context, given, current.as_ref()).await?

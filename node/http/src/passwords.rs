@@ -14,17 +14,22 @@ use super::credentials::read_unaudited;
 use super::enrollments::invalid_field;
 use super::problem::{AccessKind, HttpProblem, ProblemKind};
 
+/// Fails unless all nodes and the tenant's standby can store a password. Call it once per request.
+pub(super) async fn require_level(context: &HttpRequestContext) -> Result<(), HttpProblem> {
+    if context.app.backend.level() < Level::PROFILES {
+        let detail =
+            "passwords need a finished upgrade: upgrade all nodes, then run `holdfast cluster upgrade --finish`";
+        return Err(HttpProblem::new(ProblemKind::ClusterConflict, detail));
+    }
+    crate::standby_level::require(context, "a password", Level::PROFILES).await
+}
+
 /// Takes either a password or the hash from an export. `current` is kept if it has the same password.
 pub(super) async fn credentials(
     context: &HttpRequestContext,
     (password, hash): (Option<&DevicePassword>, Option<&str>),
     current: Option<&DeviceCredentials>,
 ) -> Result<DeviceCredentials, HttpProblem> {
-    if context.app.backend.level() < Level::PROFILES {
-        let detail =
-            "passwords need a finished upgrade: upgrade all nodes, then run `holdfast cluster upgrade --finish`";
-        return Err(HttpProblem::new(ProblemKind::ClusterConflict, detail));
-    }
     let hash = match (password, hash) {
         (Some(password), None) => hash_of(context, password, current).await?,
         (None, Some(text)) => {
@@ -46,6 +51,7 @@ pub(super) async fn of_registration(
         return Ok(None);
     }
     require_permission(&context.principal, Permission::CredentialsManage)?;
+    require_level(context).await?;
     let current = read_unaudited(context, device).await?;
     Ok(Some(Box::new(
         credentials(context, (password, None), current.as_ref()).await?,

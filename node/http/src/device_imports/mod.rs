@@ -60,6 +60,10 @@ pub async fn post(context: HttpRequestContext, payload: web::Payload) -> Result<
     }
     let named = records.iter().flatten().filter_map(|record| record.profile.as_deref());
     profiles::prepare_assignment(&context, &Vec::from_iter(named)).await?;
+    let has_password = |record: &DeviceRecord| record.password.is_some() || record.password_hash.is_some();
+    if records.iter().flatten().any(has_password) {
+        crate::passwords::require_level(&context).await?;
+    }
     let dry_run = if body.dry_run {
         Some(ImportDryRun::new(&context, body.earlier.clone().unwrap_or_default()).await)
     } else {
