@@ -28,7 +28,7 @@ pub use downlink::{Downlink, DownlinkContext, DownlinkError, DownlinkKind, Pendi
 pub use explain::Explanation;
 pub use names::{child_id, child_name, stream_name};
 pub use table::ProfileError;
-pub use uplink::{TelemetryFields, Uplink, UplinkAction, UplinkProblem};
+pub use uplink::{problem_property, TelemetryFields, Uplink, UplinkAction, UplinkProblem};
 
 use downlink::DownlinkTemplate;
 use expression::{BodyProjection, Expression};

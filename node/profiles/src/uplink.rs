@@ -72,16 +72,10 @@ pub struct UplinkProblem {
     pub detail: String,
 }
 
-impl UplinkProblem {
-    /// The property that records the problem on the stored message.
-    pub fn property(&self) -> (String, String) {
-        let shown = self
-            .detail
-            .chars()
-            .filter(|it| !it.is_control())
-            .take(PROBLEM_CHARS_MAX);
-        (PROBLEM_PROPERTY.to_owned(), shown.collect())
-    }
+/// The property of a stored message that says why its entry could not be applied.
+pub fn problem_property(detail: &str) -> (String, String) {
+    let shown = detail.chars().filter(|it| !it.is_control()).take(PROBLEM_CHARS_MAX);
+    (PROBLEM_PROPERTY.to_owned(), shown.collect())
 }
 
 impl TelemetryFields {

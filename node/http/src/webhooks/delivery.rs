@@ -13,7 +13,9 @@ use cluster::api::digest_of;
 use cluster::quota::billable_messages;
 use node_api::webhooks::WebhookResult;
 use node_base::observe::mqtt::{PROFILE_FALLBACKS, PROFILE_MESSAGES};
-use node_profiles::{stream_name, Bindings, Profile, TelemetryFields, Uplink, UplinkAction, UplinkProblem};
+use node_profiles::{
+    problem_property, stream_name, Bindings, Profile, TelemetryFields, Uplink, UplinkAction, UplinkProblem,
+};
 
 use crate::context::{unexpected_reply, HttpRequestContext};
 use crate::ingest;
@@ -162,9 +164,12 @@ impl WebhookDelivery<'_> {
         if message.message_id.is_none() && message.device_time.is_some() {
             message.message_id = Some(derived_id(&(self.topic, message.device_time, &message.body)));
         }
-        message
-            .properties
-            .extend(self.uplink.problem.as_ref().map(|problem| problem.property()));
+        message.properties.extend(
+            self.uplink
+                .problem
+                .as_ref()
+                .map(|problem| problem_property(&problem.detail)),
+        );
         check_telemetry(&message).map_err(refused)?;
         let command = Command::RecordTelemetry {
             origin: WriteOrigin::Operator,

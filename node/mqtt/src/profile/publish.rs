@@ -3,7 +3,7 @@
 //! A publish that its entry cannot be applied to is stored as telemetry, with the reason in a property.
 
 use actors::device::{check_section_write, SectionWrite, TwinMatch, TwinSection};
-use node_profiles::{stream_name, TelemetryFields, TwinReply, Uplink, UplinkAction, UplinkProblem};
+use node_profiles::{problem_property, stream_name, TelemetryFields, TwinReply, Uplink, UplinkAction, UplinkProblem};
 use node_trace::TraceEventKind;
 use rmqtt_codec::types::Publish;
 use rmqtt_codec::v5::PublishAckReason;
@@ -18,21 +18,12 @@ use crate::response::ResponseTo;
 use crate::trace::packets;
 use crate::trace::rejections::tenant_name;
 
-/// The property of a stored message that says why its entry could not be applied.
-const PROBLEM_PROPERTY: &str = "hf-profile-error";
-const PROBLEM_CHARS_MAX: usize = 300;
-
 /// The fields of a message that is stored under its topic.
 pub(super) fn unmapped_fields(topic: &str) -> TelemetryFields {
     TelemetryFields {
         stream: stream_name(topic),
         ..TelemetryFields::default()
     }
-}
-
-pub(super) fn problem_property(detail: &str) -> (String, String) {
-    let shown = detail.chars().filter(|it| !it.is_control()).take(PROBLEM_CHARS_MAX);
-    (PROBLEM_PROPERTY.to_owned(), shown.collect())
 }
 
 /// Stores the publish under its topic instead.

@@ -4,9 +4,9 @@ use actors::device::{
     check_section_write, check_telemetry, Command, OpenSession, Policy, ProfileSessionCommand, SectionWrite,
     TwinSection, Will,
 };
-use node_profiles::UplinkAction;
+use node_profiles::{problem_property, UplinkAction};
 
-use super::publish::{problem_property, unmapped_fields};
+use super::publish::unmapped_fields;
 use super::ProfileConnection;
 use crate::connect::WillRequest;
 use crate::publish::message_of;
