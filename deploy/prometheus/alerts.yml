@@ -282,6 +282,14 @@ groups:
           summary: "The profile {{ $labels.profile }} of tenant {{ $labels.tenant }} cannot map some messages"
           runbook: docs/operations.md#holdfastprofilefallbacks
 
+      - alert: HoldfastSparkplugFaults
+        expr: sum by (job, tenant, reason) (rate(holdfast_sparkplug_faults_total{reason!="stale_death"}[15m])) > 0
+        for: 30m
+        labels: { severity: ticket }
+        annotations:
+          summary: "Sparkplug B messages of tenant {{ $labels.tenant }} keep having the fault {{ $labels.reason }}"
+          runbook: docs/operations.md#holdfastsparkplugfaults
+
       - alert: HoldfastSlowAcknowledgements
         expr: |
           histogram_quantile(0.99, sum by (job, le) (rate(holdfast_mqtt_ack_seconds_bucket[5m]))) > 0.25

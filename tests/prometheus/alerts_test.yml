@@ -258,6 +258,22 @@ tests:
               summary: a keeps limiting logins with passwords
               runbook: docs/operations.md#holdfastloginslimited
 
+  - name: Sparkplug B nodes that keep using unknown aliases
+    interval: 1m
+    input_series:
+      - series: 'holdfast_sparkplug_faults_total{job="holdfast", tenant="t", reason="unknown_alias"}'
+        values: '0+1x50'
+      - series: 'holdfast_sparkplug_faults_total{job="holdfast", tenant="t", reason="stale_death"}'
+        values: '0+1x50'
+    alert_rule_test:
+      - eval_time: 45m
+        alertname: HoldfastSparkplugFaults
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: holdfast, tenant: t, reason: unknown_alias }
+            exp_annotations:
+              summary: Sparkplug B messages of tenant t keep having the fault unknown_alias
+              runbook: docs/operations.md#holdfastsparkplugfaults
+
   - name: a shard that has repeated leader elections
     interval: 15s
     input_series:

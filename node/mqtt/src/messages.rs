@@ -432,7 +432,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
     }
 
     /// The topic of a message and the subscriptions that match it. A profile may also replace its body. `None` if the
-    /// message stays in the queue.
+    /// message is not sent.
     fn address_message(
         &mut self,
         device: &DeviceId,
@@ -446,6 +446,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
             }
             Some(MessageRendering::Wait(reason)) => {
                 self.postpone_message(device, (number, &message.id), &reason);
+                return None;
+            }
+            Some(MessageRendering::Reject(reason)) => {
+                self.reject_message(device, (number, &message.id), &reason);
                 return None;
             }
             None => {}

@@ -248,6 +248,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
             self.input_deadline(),
             self.reads_ahead_at(),
             self.messages_due_at(),
+            self.rebirth_due_at(),
             // If responses stall, nothing else would wake the connection.
             self.defers_reads()
                 .then(|| (self.now + limiter::STALLED).min(self.polled_at + self.read_pause_max())),

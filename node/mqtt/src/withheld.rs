@@ -114,6 +114,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         self.withhold_without_room(publish, device, None)
     }
 
+    /// Whether the publish has waited in a lane, where later ones may have overtaken it.
+    pub(super) fn was_withheld(&self, publish: &Publish) -> bool {
+        self.withheld.is_some() && self.is_exempt(publish)
+    }
+
     fn is_exempt(&self, publish: &Publish) -> bool {
         match &self.withheld {
             Some(withheld) => withheld.released == Some((publish.packet_id, digest(publish))),

@@ -15,5 +15,6 @@ mod mqtt_profiles;
 mod mqtt_refusals;
 mod mqtt_rejections;
 mod mqtt_sessions;
+mod mqtt_sparkplug;
 mod mqtt_tenants;
 mod mqtt_websocket;

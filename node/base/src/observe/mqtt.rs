@@ -95,6 +95,18 @@ pub const METRICS: &[(&str, &str, &str, &str)] = &[
         "messages stored as telemetry because the matching entry of the profile could not be applied",
     ),
     (
+        SPARKPLUG_FAULTS,
+        "counter",
+        "tenant, reason",
+        "Sparkplug B messages stored with a fault: `sequence_gap`, `unknown_alias`, `no_birth`, `stale_death` or `other_node`",
+    ),
+    (
+        SPARKPLUG_REBIRTHS,
+        "counter",
+        "tenant",
+        "requests to Sparkplug B nodes to publish their births again",
+    ),
+    (
         METHOD_ANSWERS_IGNORED,
         "counter",
         "reason",
@@ -149,6 +161,8 @@ pub const CHILDREN: &str = "holdfast_mqtt_children";
 pub const CHILDREN_REFUSED: &str = "holdfast_mqtt_children_refused_total";
 pub const PROFILE_MESSAGES: &str = "holdfast_profile_messages_total";
 pub const PROFILE_FALLBACKS: &str = "holdfast_profile_fallbacks_total";
+pub const SPARKPLUG_FAULTS: &str = "holdfast_sparkplug_faults_total";
+pub const SPARKPLUG_REBIRTHS: &str = "holdfast_sparkplug_rebirth_requests_total";
 pub const METHOD_ANSWERS_IGNORED: &str = "holdfast_mqtt_method_answers_ignored_total";
 pub const MESSAGE_SECONDS: &str = "holdfast_mqtt_message_seconds";
 pub const READERS: &str = "holdfast_mqtt_readers";

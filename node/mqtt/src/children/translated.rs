@@ -14,6 +14,12 @@ impl GatewayChildren {
         self.channel(device);
     }
 
+    pub fn leave_all(&mut self) {
+        for device in Vec::from_iter(self.channels.keys().cloned()) {
+            self.leave(&device);
+        }
+    }
+
     /// Closes the child's session once its commands have finished, unless another request for it arrives first. Returns
     /// whether the child has no channel now.
     pub fn leave(&mut self, device: &DeviceId) -> bool {

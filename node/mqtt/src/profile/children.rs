@@ -10,7 +10,7 @@ use std::task::Context;
 use std::time::{Duration, Instant};
 
 use actors::audit::AuditOrigin;
-use actors::device::{Command, ProfileSessionCommand, Refusal};
+use actors::device::{Command, CommandResponse, ProfileSessionCommand, Refusal};
 use actors::id::{DeviceId, DeviceKey};
 use actors::ports::{CallError, CallResult};
 use futures::future::{maybe_done, BoxFuture, MaybeDone};
@@ -22,7 +22,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::connection::MqttConnection;
 use crate::inflight::{CompletionAction, InFlightOutcome};
-use crate::port::call_device;
+use crate::port::{call_device, DevicePort};
 use crate::proto::ClientPacket;
 use crate::publish::digest;
 
@@ -90,6 +90,16 @@ async fn paced<T>(result: Result<T, CallError>) -> Result<T, CallError> {
     result
 }
 
+/// Fails with `NotGateway` unless `child` is a child of `gateway`.
+async fn check_owner(devices: &dyn DevicePort, gateway: &DeviceKey, child: &DeviceId) -> Result<(), CallError> {
+    let key = DeviceKey::new(gateway.tenant, child.clone());
+    let gateway = gateway.device.clone();
+    match call_device(devices, &key, Command::ReadDevice).await?.answer {
+        CommandResponse::Device(view) if view.gateway.as_ref() == Some(&gateway) => Ok(()),
+        _ => Err(CallError::Refused(Refusal::NotGateway { gateway })),
+    }
+}
+
 fn is_transient<T>(result: &Result<T, CallError>) -> bool {
     !matches!(result, Ok(_) | Err(CallError::Refused(_)))
 }
@@ -113,6 +123,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
             return Some((publish, ResolvedChild::Unregistered(reason.clone())));
         }
         let registers = profile.current.registers_children();
+        let (needs_owner, timeout) = (profile.current.is_sparkplug(), self.shared.limits.commit_timeout);
         if !self.ensure_capacity_for(&Some(child.clone()), 0) {
             match self.children {
                 // All channels are busy, and the first that becomes idle is evicted.
@@ -133,7 +144,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
             ..AuditOrigin::default()
         };
         self.hold_for(publish, async move {
-            let result = devices.register_child(&gateway, &child, by).await;
+            let mut result = devices.register_child(&gateway, &child, by).await;
+            if needs_owner && result.is_ok() {
+                let checked = tokio::time::timeout(timeout, check_owner(&*devices, &gateway, &child)).await;
+                result = checked.unwrap_or(Err(CallError::Unknown));
+            }
             ChildCallResult::Registration(child, paced(result).await)
         });
         None
@@ -221,7 +236,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         };
         let tasks = &mut profile.children;
         let found = take_result(&mut tasks.search);
+        let (own, mut node) = (&self.key.device, profile.sparkplug.as_deref_mut());
+        let mut gets_other_id = |child: &DeviceId| node.as_mut().is_some_and(|node| node.avoid(own, child));
         match take_result(&mut tasks.call) {
+            Some(ChildCallResult::Registration(child, Err(CallError::Refused(Refusal::NotGateway { .. }))))
+                if gets_other_id(&child) => {}
             // The child's session checks that it belongs to this gateway device.
             Some(ChildCallResult::Registration(
                 child,

@@ -35,6 +35,8 @@ pub(crate) enum MessageRendering {
     Send(Downlink, SubscriptionMatch),
     /// The message stays queued for this reason.
     Wait(String),
+    /// The message becomes a dead letter for this reason.
+    Reject(String),
 }
 
 impl ProfileConnection {
@@ -58,6 +60,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
 
     /// `None` without a profile.
     pub(crate) fn render_message(&self, device: &DeviceId, message: &CloudToDeviceMessage) -> Option<MessageRendering> {
+        if self.profile.as_deref()?.current.is_sparkplug() {
+            return Some(self.render_command(device, message));
+        }
         let rendered = self.render(device, |profile, context| profile.render_message(context, message))?;
         Some(match rendered {
             Ok(downlink) => match match_subscriptions(&self.subscriptions, &downlink.topic) {
@@ -88,6 +93,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
             "message_postponed",
             &format!("the message {id} stays queued: {reason}"),
         );
+    }
+
+    pub(crate) fn reject_message(&mut self, device: &DeviceId, (number, id): (u64, &str), reason: &str) {
+        match &mut self.children {
+            Some(children) if *device != self.key.device => children.message_sent_without_ack(device, number, false),
+            _ => self.messages.sent_without_ack(number, false),
+        }
+        metrics::downlink_dropped(NOT_RENDERED);
+        self.explain_unsent(device, NOT_RENDERED, &format!("the message {id} is rejected: {reason}"));
     }
 
     /// `None` without a profile.

@@ -7,6 +7,7 @@ mod children;
 mod downlink;
 mod metrics;
 mod publish;
+mod sparkplug;
 mod will;
 
 use std::sync::Arc;
@@ -36,6 +37,7 @@ pub struct ProfileConnection {
     /// The result of `next_change`, until the connection has handled it.
     changed: Option<ProfileWatch>,
     children: children::ChildTasks,
+    sparkplug: Option<Box<sparkplug::SparkplugNode>>,
 }
 
 impl ProfileConnection {
@@ -54,6 +56,7 @@ impl ProfileConnection {
             next_change: next_change(watch),
             changed: None,
             children: children::ChildTasks::default(),
+            sparkplug: None,
         })
     }
 
@@ -90,6 +93,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
             self.resume_profile();
         }
         self.finish_child_tasks();
+        self.request_rebirth();
         Ok(())
     }
 
@@ -113,6 +117,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         self.store_bindings();
         self.revisit_messages();
         self.find_children();
+        self.announce_host(granted);
     }
 
     /// Stores variables that have changed. Later packets are answered only after that is committed.

@@ -10,6 +10,7 @@ use rmqtt_codec::v5::PublishAckReason;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::children::ResolvedChild;
+use super::sparkplug::SparkplugTopic;
 use super::{metrics, ProfileConnection, ProfileReply};
 use crate::connection::MqttConnection;
 use crate::methods::read_payload;
@@ -60,6 +61,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         let Some(profile) = self.profile.as_deref_mut() else {
             return;
         };
+        if profile.current.is_sparkplug() {
+            let name = publish.topic.clone();
+            if let Some(topic) = SparkplugTopic::parse(&name) {
+                return self.on_sparkplug_publish(publish, &topic);
+            }
+        }
         let mut uplink = profile
             .current
             .interpret(&publish.topic, &publish.payload, &mut profile.bindings);

@@ -62,6 +62,7 @@ impl ProfileConnection {
         };
         let mut telemetry = message_of(will.content_type.as_ref(), &will.properties, &will.payload);
         fields.apply(&will.topic, &mut telemetry);
+        self.mark_sparkplug_will(&will.topic, &mut telemetry);
         telemetry.properties.extend(problem.as_deref().map(problem_property));
         check_telemetry(&telemetry).map_err(|_| ConnectRejection::WillInvalid)?;
         Ok(MappedWill {

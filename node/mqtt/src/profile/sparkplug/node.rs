@@ -1,0 +1,259 @@
+//! What one connection knows about its Sparkplug B node: its sequence, and the births that it has seen.
+//!
+//! A node begins each connection with its births, so this state needs to outlive only a leader, not the connection. The
+//! device actors keep a copy of each birth for messages that arrive without one.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Instant;
+
+use actors::id::DeviceId;
+use actors::payload::sparkplug::{BirthTable, SparkplugPayload};
+
+use super::rebirth::RebirthRequests;
+use super::topic::{command_topic, MessageKind, SparkplugTopic};
+
+/// The devices of one node that are tracked. The actors resolve the data of any others.
+const DEVICES_MAX: usize = 10_000;
+/// The size of the births that all connections of this process hold. The actors resolve the data of any others.
+const CACHED_BYTES_MAX: usize = 256 << 20;
+/// The part of that which one connection may hold.
+const NODE_BYTES_MAX: usize = 16 << 20;
+
+static CACHED_BYTES: AtomicUsize = AtomicUsize::new(0);
+
+#[derive(Default)]
+pub(in crate::profile) struct SparkplugNode {
+    /// The group and the node's name in topics.
+    address: Option<(String, String)>,
+    /// Set from the node's birth to its death.
+    life: Option<NodeLife>,
+    /// The node and each device that has published since the node's birth, and has not died.
+    senders: HashMap<DeviceId, Sender>,
+    /// The size of their births.
+    bytes: usize,
+    /// The IDs that belong to devices other than this node's children.
+    taken: HashSet<DeviceId>,
+    pub(super) rebirth: RebirthRequests,
+}
+
+struct NodeLife {
+    bd_seq: Option<u64>,
+    next_seq: u8,
+    /// The digest of the latest message, and whether it followed a gap. A publish that is held is seen again.
+    latest: (u64, bool),
+}
+
+struct Sender {
+    /// `None` for the node.
+    device: Option<String>,
+    is_born: bool,
+    /// `None` without a birth, or without memory for it.
+    birth: Option<BirthTable>,
+}
+
+/// A message of the node or of one of its devices.
+pub(super) struct NodeMessage<'a> {
+    pub topic: &'a SparkplugTopic<'a>,
+    /// `None` for a device whose name cannot be an ID.
+    pub sender: Option<&'a DeviceId>,
+    /// `None` if it is undecodable.
+    pub payload: Option<&'a SparkplugPayload<'a>>,
+    /// `None` for a message that was seen before and has been overtaken since.
+    pub digest: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum SparkplugFault {
+    SequenceGap,
+    UnknownAlias,
+    NoBirth,
+    StaleDeath,
+    OtherNode,
+}
+
+#[derive(Default)]
+pub(super) struct Observation {
+    /// The properties that name the metrics. Without them, the actor uses its latest birth.
+    pub names: Vec<(String, String)>,
+    pub fault: Option<SparkplugFault>,
+}
+
+impl SparkplugFault {
+    /// The label in metrics, and the explanation that is stored with the message.
+    pub(super) fn describe(self) -> (&'static str, &'static str) {
+        match self {
+            Self::SequenceGap => ("sequence_gap", "its seq does not follow that of the previous message"),
+            Self::UnknownAlias => ("unknown_alias", "it has an alias that the birth does not declare"),
+            Self::NoBirth => ("no_birth", "its birth is missing on this connection"),
+            Self::StaleDeath => ("stale_death", "its bdSeq is not that of the birth on this connection"),
+            Self::OtherNode => (
+                "other_node",
+                "its topic names another node; each node needs its own connection",
+            ),
+        }
+    }
+}
+
+impl SparkplugNode {
+    /// Has the same result if it is called again for the same message.
+    pub(super) fn observe(&mut self, message: &NodeMessage<'_>, now: Instant) -> Observation {
+        let NodeMessage { topic, payload, .. } = *message;
+        let (is_node, is_new) = (topic.device.is_none(), message.digest.is_some());
+        if topic.kind == MessageKind::Birth && is_node && is_new {
+            self.begin_life(message);
+        }
+        let (group, node) = self
+            .address
+            .get_or_insert_with(|| (topic.group.to_owned(), topic.node.to_owned()));
+        if (group.as_str(), node.as_str()) != (topic.group, topic.node) {
+            let names = payload.map(|payload| BirthTable::default().annotate(payload).0);
+            return Observation {
+                names: names.unwrap_or_default(),
+                fault: Some(SparkplugFault::OtherNode),
+            };
+        }
+        if topic.kind == MessageKind::Death && is_node {
+            let is_current = |(life, death): (&NodeLife, &SparkplugPayload<'_>)| {
+                life.bd_seq.is_none() || life.bd_seq == death.bd_seq()
+            };
+            let is_stale = !self.life.as_ref().zip(payload).is_some_and(is_current);
+            return Observation {
+                names: Vec::new(),
+                fault: is_stale.then_some(SparkplugFault::StaleDeath),
+            };
+        }
+        let out_of_sequence = self.check_sequence(message);
+        let mut observation = Observation::default();
+        match (topic.kind, message.sender) {
+            (MessageKind::Data, Some(id)) => observation = self.resolve(id, message),
+            // An undecodable birth still ends the aliases of the previous one.
+            (MessageKind::Birth, Some(id)) if is_new => {
+                self.set_sender(id, topic, Some(payload.map(BirthTable::of).unwrap_or_default()))
+            }
+            (MessageKind::Death, Some(id)) if is_new => self.remove_sender(id),
+            _ => {}
+        }
+        observation.fault = out_of_sequence.or(observation.fault);
+        if observation.fault.is_some() {
+            self.rebirth.need(now);
+        }
+        observation
+    }
+
+    pub(super) fn end_life(&mut self) {
+        self.life = None;
+        CACHED_BYTES.fetch_sub(std::mem::take(&mut self.bytes), Ordering::Relaxed);
+        self.senders.clear();
+    }
+
+    pub(super) fn rebirth_topic(&self) -> Option<String> {
+        Some(command_topic(self.address.as_ref()?, None))
+    }
+
+    /// The topic for the commands of the node or a device, and its birth. `None` until it has published.
+    pub(super) fn command_target(&self, id: &DeviceId) -> Option<(String, Option<&BirthTable>)> {
+        let sender = self.senders.get(id)?;
+        let topic = command_topic(self.address.as_ref()?, sender.device.as_deref());
+        Some((topic, sender.birth.as_ref()))
+    }
+
+    /// The ID of a device. Its name is unique only within the node, so the node's ID precedes a name that is taken.
+    pub(super) fn child_id(&self, node: &DeviceId, name: &str) -> Result<DeviceId, String> {
+        let id = node_profiles::child_id(name)?;
+        let is_taken = id == *node || self.taken.contains(&id);
+        Ok(is_taken.then(|| qualified(node, &id)).flatten().unwrap_or(id))
+    }
+
+    /// Notes that `id` is not the node's child. Returns whether its device now has another ID.
+    pub(in crate::profile) fn avoid(&mut self, node: &DeviceId, id: &DeviceId) -> bool {
+        self.taken.len() < DEVICES_MAX && qualified(node, id).is_some() && self.taken.insert(id.clone())
+    }
+
+    fn begin_life(&mut self, birth: &NodeMessage<'_>) {
+        self.end_life();
+        self.rebirth.answered();
+        self.address = Some((birth.topic.group.to_owned(), birth.topic.node.to_owned()));
+        let seq = birth.payload.and_then(|payload| payload.seq).unwrap_or_default();
+        self.life = Some(NodeLife {
+            bd_seq: birth.payload.and_then(SparkplugPayload::bd_seq),
+            next_seq: (seq as u8).wrapping_add(1),
+            latest: (birth.digest.unwrap_or_default(), false),
+        });
+    }
+
+    fn check_sequence(&mut self, message: &NodeMessage<'_>) -> Option<SparkplugFault> {
+        let (digest, payload) = message.digest.zip(message.payload)?;
+        let Some(life) = &mut self.life else {
+            return Some(SparkplugFault::NoBirth);
+        };
+        if life.latest.0 != digest {
+            // Some nodes count to 256 or beyond, so only the lowest byte is compared.
+            let seq = payload.seq.map(|seq| seq as u8);
+            life.latest = (digest, seq != Some(life.next_seq));
+            life.next_seq = seq.unwrap_or(life.next_seq).wrapping_add(1);
+        }
+        life.latest.1.then_some(SparkplugFault::SequenceGap)
+    }
+
+    fn resolve(&mut self, id: &DeviceId, data: &NodeMessage<'_>) -> Observation {
+        if !self.senders.contains_key(id) {
+            self.set_sender(id, data.topic, None);
+        }
+        let Some((sender, payload)) = self.senders.get(id).zip(data.payload) else {
+            return Observation::default();
+        };
+        let Some(birth) = &sender.birth else {
+            return Observation {
+                names: Vec::new(),
+                fault: (!sender.is_born).then_some(SparkplugFault::NoBirth),
+            };
+        };
+        let (names, is_complete) = birth.annotate(payload);
+        let fault = (!is_complete).then_some(SparkplugFault::UnknownAlias);
+        Observation { names, fault }
+    }
+
+    fn set_sender(&mut self, id: &DeviceId, topic: &SparkplugTopic<'_>, birth: Option<BirthTable>) {
+        self.remove_sender(id);
+        if self.senders.len() <= DEVICES_MAX {
+            let sender = Sender {
+                device: topic.device.map(str::to_owned),
+                is_born: birth.is_some(),
+                birth: birth.filter(|birth| self.reserve(birth.bytes())),
+            };
+            self.senders.insert(id.clone(), sender);
+        }
+    }
+
+    fn remove_sender(&mut self, id: &DeviceId) {
+        if let Some(birth) = self.senders.remove(id).and_then(|sender| sender.birth) {
+            self.bytes -= birth.bytes();
+            CACHED_BYTES.fetch_sub(birth.bytes(), Ordering::Relaxed);
+        }
+    }
+
+    fn reserve(&mut self, bytes: usize) -> bool {
+        let add = |used: usize| Some(used + bytes).filter(|sum| *sum <= CACHED_BYTES_MAX);
+        let fits = self.bytes + bytes <= NODE_BYTES_MAX
+            && CACHED_BYTES
+                .fetch_update(Ordering::Relaxed, Ordering::Relaxed, add)
+                .is_ok();
+        self.bytes += if fits { bytes } else { 0 };
+        fits
+    }
+}
+
+impl Drop for SparkplugNode {
+    fn drop(&mut self) {
+        self.end_life();
+    }
+}
+
+/// `None` if the ID would be too long, or is qualified already.
+fn qualified(node: &DeviceId, id: &DeviceId) -> Option<DeviceId> {
+    let prefix = format!("{node}.");
+    DeviceId::parse(&format!("{prefix}{id}"))
+        .ok()
+        .filter(|_| !id.as_str().starts_with(&prefix))
+}
