@@ -97,6 +97,7 @@ mod operator_tokens;
 mod operator_tools;
 mod passwords;
 mod production_targets;
+mod profile_devices;
 mod profile_management;
 mod public_names;
 mod settings;
