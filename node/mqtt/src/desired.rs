@@ -119,9 +119,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         else {
             return;
         };
-        if view.id != self.key.device {
-            return self.send_mapped_twin(&view);
-        }
         let desired = &view.sections[TwinSection::Desired as usize];
         if desired.version < self.desired.received {
             // A change overtook the response. Older state must not be sent after it, so read again.

@@ -35,6 +35,8 @@ pub enum CompletionAction {
     RemoveMarker(String),
     /// Resends the desired properties, which changed while the client was offline.
     Desired,
+    /// Sends a desired patch with its version through a profile whose template also needs the twin.
+    MappedDesired(Box<(String, u64)>),
     /// A publish that, if rejected, is recorded before the response is sent.
     Sampled(Box<(CompletionAction, RejectedMessage)>),
     /// The response to a rejected publish, due once its record is committed.

@@ -288,6 +288,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
                 self.caught_up(outcome);
                 Ok(())
             }
+            CompletionAction::MappedDesired(change) => {
+                self.send_mapped_change((&change.0, change.1), &outcome);
+                Ok(())
+            }
             CompletionAction::CombinedAck(combined) => self.send_combined_ack(*combined),
             CompletionAction::Part(part) => {
                 self.part_settled(*part, &outcome);

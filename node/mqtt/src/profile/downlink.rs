@@ -3,9 +3,9 @@
 //! The downlinks of the children use the subscriptions of the connected device. Its actor sends only its own downlinks
 //! and theirs to this connection, so a subscription cannot receive anything else, whatever its filter.
 
-use actors::device::{CloudToDeviceMessage, Command, ProfileSessionCommand, TwinSection, TwinView};
+use actors::device::{CloudToDeviceMessage, Command, CommandResponse, ProfileSessionCommand, TwinSection, TwinView};
 use actors::id::{DeviceId, DeviceKey};
-use actors::ports::ReplyTo;
+use actors::ports::{CallReply, ReplyTo};
 use cluster::api::MethodError;
 use node_auth::identity::dialect::TwinOutcome;
 use node_base::clock::now;
@@ -18,7 +18,7 @@ use super::ProfileConnection;
 use crate::child_requests::TargetChild;
 use crate::connection::MqttConnection;
 use crate::downlink::{match_subscriptions, SubscriptionMatch};
-use crate::inflight::CompletionAction;
+use crate::inflight::{CompletionAction, InFlightOutcome};
 use crate::metrics;
 
 /// The reason with which a downlink is counted if the profile cannot render it.
@@ -126,16 +126,27 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         let Some(profile) = profile.filter(|it| it.sends(DownlinkKind::Desired, is_child)) else {
             return;
         };
+        let after_read = || CompletionAction::MappedDesired(Box::new((patch.to_owned(), version)));
         if !profile.desired_needs_twin() {
             self.send_desired(device, (patch, version), None);
         } else if self.inflight.len() >= 2 * self.shared.limits.in_flight_max {
             metrics::downlink_dropped("queue_full");
             self.desired.mark_dropped();
         } else if is_child {
-            self.read_for(device, CompletionAction::Desired, 0, Command::ReadTwin);
+            self.read_for(device, after_read(), 0, Command::ReadTwin);
         } else {
-            self.inflight
-                .push_read(CompletionAction::Desired, Command::ReadTwin, self.now);
+            self.inflight.push_read(after_read(), Command::ReadTwin, self.now);
+        }
+    }
+
+    /// Sends a change with the twin that was read for it.
+    pub(crate) fn send_mapped_change(&mut self, change: (&str, u64), outcome: &InFlightOutcome) {
+        if let InFlightOutcome::Device(Ok(CallReply {
+            answer: CommandResponse::Twin(view),
+            ..
+        })) = outcome
+        {
+            self.send_desired(&view.id, change, Some(view.as_ref()));
         }
     }
 
