@@ -143,6 +143,7 @@ impl GatewayChildren {
             self.messaging.remove(&channel);
             return 0;
         };
+        let is_subscribed = child.is_subscribed();
         let ChildSessionState::Open(guard) = &mut child.session else {
             // The channel is processed again once it has a session.
             self.messaging.remove(&channel);
@@ -150,7 +151,7 @@ impl GatewayChildren {
         };
         let settlement = child.messages.settlement(guard.generation, now);
         let mut requested = 0;
-        if capacity > 0 && child.is_subscribed() && child.messages.is_fetch_due(now) {
+        if capacity > 0 && is_subscribed && child.messages.is_fetch_due(now) {
             let limits = (capacity, bytes_max(&child.shared));
             if let Some(take) = child.messages.start_fetch(guard, limits, now) {
                 requested = usize::from(take.count_max);

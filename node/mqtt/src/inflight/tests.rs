@@ -158,7 +158,7 @@ proptest! {
                     return Err(TestCaseError::fail("a retryable failure was returned"));
                 };
                 if let (CompletionAction::TwinRead { to, .. }, CommandResponse::Telemetry { seq, .. }) = (&finished.after, &reply.answer) {
-                    let ResponseTarget::Topic(topic) = &to.to else {
+                    let ResponseTo::Dialect { to: ResponseTarget::Topic(topic), .. } = to else {
                         unreachable!("created by read_after")
                     };
                     prop_assert!(*seq >= topic.parse::<u64>().unwrap(), "a read did not see the writes before it");

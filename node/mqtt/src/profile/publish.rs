@@ -146,7 +146,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
                 let reason = problem.as_ref().map(|problem| problem_property(&problem.detail));
                 message.properties.extend(reason);
                 let publish = self.withhold_telemetry(publish, &child, &message);
-                publish.is_some_and(|publish| self.store_telemetry(publish, child, message, true))
+                // Such devices publish all their states at once with QoS 0, which their owner cannot change.
+                publish.is_some_and(|publish| self.store_telemetry(publish, child, message, false))
             }
             UplinkAction::Reported { patch, if_version } => {
                 let write = SectionWrite::merge(TwinSection::Reported, patch);
