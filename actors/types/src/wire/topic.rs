@@ -9,7 +9,9 @@ use crate::id::{DeviceId, ImageId};
 pub const TOPIC_LEN_MAX: usize = 1024;
 /// Maximum length of a stream name, in bytes.
 pub const STREAM_LEN_MAX: usize = 256;
-/// The same below [`crate::level::Level::NESTED_STREAMS`].
+/// Mosquitto disconnects a client that publishes to a topic with more than 200 levels, such as a route.
+const STREAM_SLASHES_MAX: usize = 128;
+/// The maximum length of a stream name below [`crate::level::Level::NESTED_STREAMS`].
 const FLAT_STREAM_LEN_MAX: usize = 64;
 /// Maximum length of a method name, in characters.
 pub const METHOD_LEN_MAX: usize = 128;
@@ -207,7 +209,11 @@ pub fn filter_matches(filter: &str, topic: &str) -> bool {
 /// characters or Unicode noncharacters. It is never normalized: `/a`, `a` and `a/` are three streams.
 #[inline]
 pub fn is_stream_name(text: &str) -> bool {
-    (1..=STREAM_LEN_MAX).contains(&text.len()) && !text.contains(is_forbidden_in_stream)
+    (1..=STREAM_LEN_MAX).contains(&text.len()) && !text.contains(is_forbidden_in_stream) && !is_too_deep(text)
+}
+
+fn is_too_deep(text: &str) -> bool {
+    text.len() > STREAM_SLASHES_MAX && text.matches('/').count() > STREAM_SLASHES_MAX
 }
 
 fn is_forbidden_in_stream(character: char) -> bool {
@@ -224,11 +230,23 @@ pub fn stream_of(topic: &str) -> String {
     if topic.is_empty() || is_stream_name(topic) {
         return topic.to_owned();
     }
-    // FNV-1a. The result is stored, so it must never change.
-    let step = |hash: u32, byte: u8| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193);
-    let hash = topic.bytes().fold(0x811c_9dc5, step);
     let start = &topic[..topic.floor_char_boundary(STREAM_LEN_MAX - 9)];
-    format!("{}~{hash:08x}", start.replace(is_forbidden_in_stream, "_"))
+    let is_too_deep = is_too_deep(start);
+    let start = start.replace(|it| is_forbidden_in_stream(it) || (is_too_deep && it == '/'), "_");
+    format!("{start}~{:08x}", name_hash(topic))
+}
+
+/// A substitute for a stream name that [`is_flat_stream`] rejects. Different streams remain different.
+pub fn flat_stream_of(stream: &str) -> String {
+    let replace = |it: char| if it.is_ascii_alphanumeric() { it } else { '_' };
+    let start: String = stream.chars().take(FLAT_STREAM_LEN_MAX - 9).map(replace).collect();
+    format!("{start}-{:08x}", name_hash(stream))
+}
+
+/// FNV-1a. The result is stored, so it must never change.
+fn name_hash(name: &str) -> u32 {
+    let step = |hash: u32, byte: u8| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193);
+    name.bytes().fold(0x811c_9dc5, step)
 }
 
 /// Whether nodes below [`crate::level::Level::NESTED_STREAMS`] accept the stream: it is the default stream, or has up
@@ -524,6 +542,7 @@ mod tests {
         assert_eq!(parse_publish(&own(), &long(1)), Err(TopicError::Invalid));
         let stream = |len| parse_publish(&own(), &telemetry(&own(), &"s".repeat(len)));
         assert!(stream(256).is_ok());
+        assert!(is_stream_name(&"a/".repeat(128)) && !is_stream_name(&"/".repeat(129)));
         assert_eq!(stream(257), Err(TopicError::Invalid));
     }
 
@@ -531,7 +550,14 @@ mod tests {
     fn every_topic_has_its_own_stream() {
         assert_eq!(stream_of("/tele//Küche 1/$x"), "/tele//Küche 1/$x");
         let long = "ü".repeat(200);
-        let streams = ["a\nb", "a\tb", "a+b", &format!("{long}1"), &format!("{long}2")].map(stream_of);
+        let streams = [
+            "a\nb",
+            "a\tb",
+            &"/".repeat(200),
+            &format!("{long}1"),
+            &format!("{long}2"),
+        ]
+        .map(stream_of);
         assert!(streams.iter().all(|stream| is_stream_name(stream)), "{streams:?}");
         assert_eq!(std::collections::BTreeSet::from(streams).len(), 5);
     }

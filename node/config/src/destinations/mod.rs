@@ -351,8 +351,8 @@ impl TopicTemplate {
         Ok(Self(pieces))
     }
 
-    /// Expands the template. IDs and stream names contain no MQTT special characters, except that a leading `$` would
-    /// select the broker's system topics and is escaped.
+    /// Expands the template. IDs and stream names contain no wildcards, and the levels of a stream stay levels. A
+    /// leading `$` would select the broker's system topics and is escaped.
     pub fn topic(&self, device: &str, stream: &str, kind: &str) -> String {
         let mut topic = String::new();
         for piece in &self.0 {

@@ -15,6 +15,7 @@ mod clock_history;
 mod definitions;
 mod diagnostics;
 mod erasures;
+mod flat_streams;
 mod forwarding;
 mod images;
 mod logins;

@@ -196,7 +196,7 @@ impl EdgeUplink {
         }
         let request = EdgeRequest::Upload {
             era,
-            rows: rows.to_vec(),
+            rows: rows.iter().map(super::flat_streams::with_flat_streams).collect(),
         };
         let response: UploadResponse = self.request(request).await?;
         Ok(OfferResponse {
