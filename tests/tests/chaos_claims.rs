@@ -77,6 +77,7 @@ const CLAIMS: &[Claim] = &[
     ("stale-catalog", "a node catches up with the catalog", Planted("catalog-change-missed"), "every_share_ends"),
     ("alarms-under-fire", "each crossing raises one alarm", Planted("alarm-twice"), "one_alarm"),
     ("rough-clients", "retransmitted messages are stored once", Planted("no-deduplication"), "stored_once"),
+    ("exactly-once", "QoS 2 needs no message ids", Planted("no-deduplication"), "stored_once"),
     ("profile-devices", "devices with a profile lose no message", LOST_MESSAGES, "acked_survive"),
     ("kitchen-sink", "no fault loses a message", LOST_MESSAGES, "acked_survive"),
     ("long-haul", "no fault loses a message", LOST_MESSAGES, "acked_survive"),

@@ -307,8 +307,6 @@ fn holdfast_stores_and_decodes_binary_payloads_and_unsupported_settings_do_not_p
     let raw = first("raw-1");
     assert!(raw["stream"] == "raw" && raw["body_base64"] == "CgAB", "{raw}");
     for (keys, expected) in [
-        ("qos = 2", "does not support QoS 2"),
-        ("qos = 2\nprotocols = { mqtt311 = 1 }", "does not support QoS 2"),
         (
             "topic = 'plant/${device}'\nprotocols = { mqtt311 = 1 }",
             "rejects telemetry on the topic",

@@ -49,6 +49,7 @@ pub const ALL: &[(&str, &str)] = &[
     ("job-under-fire", include_str!("../../drills/job-under-fire.toml")),
     ("stale-catalog", include_str!("../../drills/stale-catalog.toml")),
     ("alarms-under-fire", include_str!("../../drills/alarms-under-fire.toml")),
+    ("exactly-once", include_str!("../../drills/exactly-once.toml")),
     ("profile-devices", include_str!("../../drills/profile-devices.toml")),
     ("rough-clients", include_str!("../../drills/rough-clients.toml")),
     ("kitchen-sink", include_str!("../../drills/kitchen-sink.toml")),

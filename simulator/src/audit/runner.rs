@@ -287,6 +287,7 @@ async fn check_subject(
         read: input.read,
         is_complete,
         is_final,
+        is_exactly_once: loaded.publishes_exactly_once(fleet) && input.restored.is_empty(),
     };
     let mut findings = compare_device(&scope, source, device, &ledger).await?;
     findings.qos0.set_fleet(fleet);
@@ -314,6 +315,7 @@ pub async fn audit_device(
         read: &AtomicU64::default(),
         is_complete: true,
         is_final: true,
+        is_exactly_once: false,
     };
     compare_device(&scope, source, device, &ledger).await
 }
@@ -331,6 +333,8 @@ struct AuditScope<'a> {
     is_complete: bool,
     /// The run has ended, so final states are checked too.
     is_final: bool,
+    /// The device publishes with QoS 2, and no restore has reset its session.
+    is_exactly_once: bool,
 }
 
 /// Compares a device's ledger with its stored messages and its twin.
@@ -366,6 +370,7 @@ async fn compare_device(
     }
     let name = device_ref.to_string();
     let mut comparison = TelemetryChecker::new(&name, ledger, scope.runs, scope.is_complete, first_seq)
+        .exactly_once(scope.is_exactly_once)
         .restored(scope.restored)
         .phases(scope.phase_starts_us)
         .encoded(scope.encoded_types);

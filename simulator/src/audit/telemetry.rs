@@ -49,6 +49,8 @@ pub struct TelemetryChecker<'a> {
     encoded_types: &'a [Option<&'a str>],
     /// QoS 0 messages that retention may have removed.
     expired_qos0: u64,
+    /// The subject publishes with QoS 2, so messages without an ID must not be duplicated either.
+    is_exactly_once: bool,
     pub findings: AuditFindings,
 }
 
@@ -72,6 +74,7 @@ impl<'a> TelemetryChecker<'a> {
             phase_starts_us: &[],
             encoded_types: &[],
             expired_qos0: 0,
+            is_exactly_once: false,
             findings: AuditFindings::default(),
         }
     }
@@ -94,6 +97,12 @@ impl<'a> TelemetryChecker<'a> {
         self
     }
 
+    /// Sets whether the subject publishes with QoS 2.
+    pub fn exactly_once(mut self, is_exactly_once: bool) -> Self {
+        self.is_exactly_once = is_exactly_once;
+        self
+    }
+
     pub fn stored(&mut self, stored: &ReadBackMessage) {
         self.findings.stored += 1;
         let last = self.next_seq - 1;
@@ -110,6 +119,11 @@ impl<'a> TelemetryChecker<'a> {
                 StoredMessageOrigin::Sent(index) => {
                     self.stored_seqs[index] = stored.seq;
                     self.found_run_message = true;
+                }
+                // An incomplete history may lack a later message with the same content.
+                StoredMessageOrigin::Duplicate if self.is_exactly_once && self.is_complete => {
+                    let description = format!("a QoS 2 message is stored again, with seq {}", stored.seq);
+                    self.record_violation(AuditInvariant::StoredOnce, 0, stored.seq, None, description);
                 }
                 StoredMessageOrigin::Duplicate => self.findings.duplicates_without_ids += 1,
                 StoredMessageOrigin::Other => return self.count_foreign_message(is_earlier, stored),
@@ -378,6 +392,27 @@ fn guarantees_not_stored(code: u16) -> bool {
 mod tests {
     use super::*;
     use crate::history::{HistoryOp, HistoryRecord, SimOpKind};
+
+    #[test]
+    fn a_duplicate_without_an_id_is_a_violation_only_with_qos_2() {
+        let mut ledger = SubjectLedger::default();
+        ledger.add(&HistoryRecord::Op(HistoryOp::new(0, SimOpKind::Telemetry, 1)), 9);
+        ledger.sort_and_merge();
+        for (is_exactly_once, expected) in [(false, 0), (true, 1)] {
+            let mut checker = TelemetryChecker::new("d", &ledger, &[9], true, 1).exactly_once(is_exactly_once);
+            for seq in [1, 2] {
+                checker.stored(&ReadBackMessage {
+                    seq,
+                    message_id: None,
+                    digest: ledger.messages[0].digest,
+                    is_earlier: false,
+                    is_during_run: true,
+                    decoding: None,
+                });
+            }
+            assert_eq!(checker.finish().count(AuditInvariant::StoredOnce), expected);
+        }
+    }
 
     #[test]
     fn a_resumed_run_follows_the_original_whatever_its_id() {

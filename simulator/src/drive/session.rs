@@ -93,7 +93,7 @@ impl SimDevice {
         let needs_session = self.fleet.qos == 2 || !spec.subscribe.is_empty();
         spec.clean_start.unwrap_or(if self.plan.protocol.is_v5() {
             // Discard the packet IDs, subscriptions and messages that an earlier run left.
-            !cx.is_holdfast() && needs_session && !self.was_connected
+            (self.fleet.qos == 2 || !cx.is_holdfast() && needs_session) && !self.was_connected
         } else {
             spec.session_expiry.0.is_zero() || !(cx.is_holdfast() || needs_session)
         })
@@ -103,8 +103,8 @@ impl SimDevice {
     pub fn resume_session(&mut self, session_present: bool, mut limits: SimServerLimits, cx: &mut DriveContext) {
         let is_mqtt = self.plan.protocol != DeviceProtocol::Http;
         if cx.is_holdfast() && !self.plan.protocol.is_v5() {
-            // Holdfast announces these limits only in MQTT 5.
-            (limits.qos_max, limits.is_retain_available) = (1, false);
+            // Holdfast announces this only in MQTT 5.
+            limits.is_retain_available = false;
         }
         let assigned = self.session.limits.assigned_client_id.take();
         limits.assigned_client_id = limits.assigned_client_id.or(assigned);

@@ -311,7 +311,7 @@ mod tests {
     #[test]
     fn settings_that_cannot_be_honoured_are_reported() {
         for (fleet, expected) in [
-            ("qos = 2", "qos = 2 is not supported by Holdfast"),
+            ("retain = true", "retain is not supported by Holdfast"),
             ("payload_bytes = 4", "payload_bytes is exceeded"),
             (
                 "format = 'json'\npayload = '{nope'",

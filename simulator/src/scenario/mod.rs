@@ -398,6 +398,17 @@ impl LoadedScenario {
         spec.qos.unwrap_or(profile.qos) > 0 && (spec.replay.is_some() || !profile.stream.is_empty())
     }
 
+    /// Whether a fleet sends each message once, with QoS 2.
+    pub fn publishes_exactly_once(&self, fleet: usize) -> bool {
+        let (spec, profile) = (&self.scenario.fleet[fleet], self.profile(fleet));
+        spec.qos.unwrap_or(profile.qos) == 2
+            && spec
+                .protocols
+                .get(&DeviceProtocol::Http)
+                .is_none_or(|weight| *weight == 0)
+            && profile.stream.iter().all(|stream| stream.duplicate_every == 0)
+    }
+
     /// Whether a fleet sends at its [`Self::rate`] for the whole run, apart from the factors of the phases.
     pub fn has_constant_rate(&self, fleet: usize) -> bool {
         let (spec, profile) = (&self.scenario.fleet[fleet], self.profile(fleet));

@@ -43,6 +43,8 @@ pub struct ScenarioOverrides {
     pub no_audit: bool,
     /// The profile of all fleets.
     pub profile: Option<String>,
+    /// The QoS of all fleets.
+    pub qos: Option<u8>,
     /// Total number of devices.
     pub devices: Option<u32>,
     /// Total messages per second of real time.
@@ -73,6 +75,11 @@ impl ScenarioOverrides {
                 let text = format!("was raised to {}: each fleet needs a device", scenario.devices());
                 ignored.push(IgnoredKey::adjusted("--devices", text));
             }
+        }
+        for fleet in &mut scenario.fleet {
+            fleet.qos = self.qos.or(fleet.qos);
+            // A message ID would hide a duplicate that QoS 2 has let through.
+            fleet.message_ids = fleet.message_ids.or((self.qos == Some(2)).then_some(false));
         }
         if let Some(duration) = self.duration {
             scenario.set_duration(duration);

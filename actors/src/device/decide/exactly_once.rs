@@ -11,6 +11,8 @@ impl DecisionContext<'_> {
         };
         events.push(Event::OrdinalAdvanced { ordinal: fence.ordinal });
         let known = self.state.unreleased(*packet_id);
+        #[cfg(feature = "planted")]
+        let known = known.filter(|_| !crate::planted::is(crate::planted::Planted::NoDeduplication));
         let packet = match step {
             ExactlyOnceStep::Publish {
                 digest,

@@ -114,6 +114,9 @@ pub struct ScenarioOverrideArgs {
     /// Profile of all devices, such as tasmota; see `holdfast sim profiles` [default without a file: constant]
     #[arg(long, value_name = "NAME")]
     profile: Option<String>,
+    /// MQTT QoS of all devices; with 2, messages carry no ids and a duplicate fails the audit [default without a file: 1]
+    #[arg(long, value_name = "QOS", value_parser = clap::value_parser!(u8).range(0..=2))]
+    qos: Option<u8>,
     /// Directory of a local cluster or of `cluster init --production`; overrides the scenario's target
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
@@ -185,6 +188,7 @@ impl ScenarioOverrideArgs {
             metrics: self.metrics.clone(),
             no_audit: self.no_audit,
             profile: self.profile.clone(),
+            qos: self.qos,
             devices: self.devices,
             rate: self.rate,
             duration: self.duration,

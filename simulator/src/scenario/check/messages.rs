@@ -221,7 +221,6 @@ fn fleet_notes(loaded: &LoadedScenario, at: usize) -> Vec<String> {
     let reason = "has no effect on MQTT 3.1.1 devices with a configured topic: the audit matches messages by content";
     report(&[("message_ids", drops_id)], has_mqtt311, reason);
     let unsupported = [
-        ("qos = 2", qos == 2 && !streams.is_empty()),
         (
             "subscribe_qos = 2",
             fleet.subscribe_qos == Some(2) && !fleet.subscribe.is_empty(),

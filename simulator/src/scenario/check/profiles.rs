@@ -1,6 +1,6 @@
 //! Validates profiles: variables, streams and behaviors.
 
-use actor_types::id::DeviceId;
+use actor_types::wire::topic::is_stream_name;
 
 use super::{KeyedError, ScenarioValidator};
 use crate::payloads::PayloadTemplate;
@@ -82,10 +82,10 @@ impl ScenarioValidator {
             if stream.intervals.iter().any(|interval| interval.as_secs_f64() < 0.0001) {
                 self.reject(format!("{key}.intervals"), "contains an interval below 100us");
             }
-            if !stream.name.is_empty() && DeviceId::parse(&stream.name).is_err() || stream.name.len() > 64 {
+            if !stream.name.is_empty() && !is_stream_name(&stream.name) {
                 self.reject(
                     format!("{key}.name"),
-                    "is not a valid stream name: use up to 64 of the characters allowed in device IDs",
+                    "is not a valid stream name: use up to 256 bytes, without +, # and control characters",
                 );
             }
             let Some(by) = &stream.by else { continue };
