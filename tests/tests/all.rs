@@ -55,6 +55,7 @@ mod device_diagnosis;
 mod edges;
 mod encryption;
 mod erasure;
+mod exactly_once;
 mod fault_catchup;
 mod fault_corruption;
 mod fault_disk_full;

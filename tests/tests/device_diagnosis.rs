@@ -16,3 +16,8 @@ fn a_trace_covers_every_protocol_and_reveals_no_secret() {
 fn a_trace_reports_lost_nodes_and_ends_without_its_client() {
     run_script("HOLDFAST_PYTHON", "device_traces.py", "lifecycle");
 }
+
+#[test]
+fn refused_connections_and_violations_are_audited_with_their_reason() {
+    run_script("HOLDFAST_PYTHON", "exactly_once.py", "refusals");
+}
