@@ -24,7 +24,7 @@ pub enum Login {
 
 /// The hash of a user name. Its `Debug` output is redacted.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LoginDigest([u8; 32]);
+pub struct LoginDigest(pub [u8; 32]);
 
 /// What a client presents to the device that an alias points to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -6,7 +6,7 @@ use serde_json::value::RawValue;
 use utoipa::{IntoParams, ToSchema};
 
 use crate::credentials::{DevicePassword, IssuedCertificateView};
-use crate::devices::DeviceStatus;
+use crate::devices::{DeviceStatus, LoginToken};
 use crate::problem::ProblemBody;
 
 pub const IMPORT_DEVICES_MAX: usize = 1_000;
@@ -28,6 +28,13 @@ pub struct DeviceRecord {
     /// The profile that maps the device's own topics.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub profile: Option<String>,
+    /// The MQTT user name that identifies the device if its client id does not.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub login: Option<String>,
+    /// Instead of `login`: a secret user name that needs no password. Only in imports.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub login_token: Option<LoginToken>,
     /// `keys`, `password`, `thumbprints` or `authority`. Not needed if a key, a password or a thumbprint is given.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub credentials: Option<String>,
@@ -197,6 +204,9 @@ pub struct ExportOmissions {
     pub models: u64,
     /// The membership in an enrollment group.
     pub enrollments: u64,
+    /// Only their hashes are stored.
+    #[serde(default)]
+    pub login_tokens: u64,
 }
 
 impl std::ops::AddAssign for ExportOmissions {
@@ -204,6 +214,7 @@ impl std::ops::AddAssign for ExportOmissions {
         self.credentials += other.credentials;
         self.reported_properties += other.reported_properties;
         self.models += other.models;
+        self.login_tokens += other.login_tokens;
         self.enrollments += other.enrollments;
     }
 }

@@ -27,6 +27,38 @@ pub struct DeviceUpdateBody {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(value_type = Option<String>)]
     pub password: Option<crate::credentials::DevicePassword>,
+    /// The MQTT user name that identifies the device if its client id does not. It is unique in the tenant. Null removes
+    /// the login, also a token. If all login fields are omitted, also from a PUT, the login is unchanged.
+    #[serde(default, deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub login: Option<Option<String>>,
+    /// Instead of `login`: a secret user name that needs no password. It requires the permission `credentials:manage`,
+    /// and is never returned.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub login_token: Option<LoginToken>,
+    /// Instead of `login_token`: the bytes that a backup has for it, with which `holdfast backup restore` registers a
+    /// deleted device again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub login_token_hash: Option<Vec<u8>>,
+}
+
+/// A secret user name. Neither its `Debug` output nor a parse error contains it.
+#[derive(Clone, PartialEq, Eq, Serialize)]
+pub struct LoginToken(pub String);
+
+impl<'de> Deserialize<'de> for LoginToken {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let text = String::deserialize(deserializer);
+        text.map(Self)
+            .map_err(|_| serde::de::Error::custom("a login token must be a JSON string"))
+    }
+}
+
+impl std::fmt::Debug for LoginToken {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("LoginToken(***)")
+    }
 }
 
 /// Distinguishes null, which clears the field, from an omitted field, which leaves it unchanged.
@@ -62,6 +94,10 @@ pub struct DeviceResource {
     pub gateway: Option<String>,
     /// The profile that maps the device's own topics, or null.
     pub profile: Option<String>,
+    /// The MQTT user name that identifies the device, or null. A token is not shown.
+    pub login: Option<String>,
+    /// `name`, `token`, or null if the device has no login.
+    pub login_type: Option<String>,
     /// How the device authenticates: `none`, `keys`, `thumbprints`, `authority`, `issued` or `revoked`.
     pub credentials: String,
     /// The enrollment group through which the device registered itself; null if it was registered otherwise.

@@ -4,6 +4,7 @@ mod bulk;
 mod invoke;
 mod keys;
 mod list;
+mod login;
 mod password;
 mod rejected;
 pub mod series;
@@ -88,6 +89,8 @@ pub enum DeviceCommand {
         /// File with the password with which the device logs in; `-` is standard input
         #[arg(long, value_name = "FILE")]
         password_file: Option<PathBuf>,
+        #[command(flatten)]
+        login: login::DeviceLoginArgs,
     },
     /// Show a device
     #[command(after_help = "Example:\n  holdfast device show lamp-1 --output json")]
@@ -123,7 +126,9 @@ pub enum DeviceCommand {
         #[command(flatten)]
         device: ConditionalDeviceArgs,
         /// Whether the device may connect
-        #[arg(long, value_enum, required_unless_present_any = ["gateway", "no_gateway", "profile", "no_profile", "password_file"])]
+        #[arg(long, value_enum, required_unless_present_any = [
+            "gateway", "no_gateway", "profile", "no_profile", "password_file", "login", "login_token_file", "no_login",
+        ])]
         status: Option<StatusArg>,
         /// Gateway device that may act for this device
         #[arg(long, value_name = "ID", conflicts_with = "no_gateway")]
@@ -140,6 +145,11 @@ pub enum DeviceCommand {
         /// File with a password that replaces the device's credentials and ends its connection; `-` is standard input
         #[arg(long, value_name = "FILE")]
         password_file: Option<PathBuf>,
+        #[command(flatten)]
+        login: login::DeviceLoginArgs,
+        /// Remove the login name or token
+        #[arg(long, conflicts_with_all = ["login", "login_token_file"])]
+        no_login: bool,
     },
     /// Delete a device with its twin and telemetry
     #[command(after_help = "Example:\n  holdfast device delete lamp-1\n  holdfast device delete lamp-1 --erase")]
@@ -248,6 +258,7 @@ pub async fn run(command: DeviceCommand, format: Format) -> Result<(), CliError>
             gateway,
             profile,
             password_file,
+            login,
         } => {
             let client = client(&one.target)?;
             let body = DeviceUpdateBody {
@@ -255,6 +266,9 @@ pub async fn run(command: DeviceCommand, format: Format) -> Result<(), CliError>
                 gateway: Some(parse_gateway(gateway)?),
                 profile: profile.map(Some),
                 password: password_file.as_deref().map(password::read).transpose()?,
+                login_token: login.token()?,
+                login: login.login.map(Some),
+                login_token_hash: None,
             };
             show_device(output, &client.create_device(&one.id, &body).await?.raw);
         }
@@ -270,6 +284,8 @@ pub async fn run(command: DeviceCommand, format: Format) -> Result<(), CliError>
             profile,
             no_profile,
             password_file,
+            login,
+            no_login,
         } => {
             let gateway = parse_gateway(gateway)?;
             let patch = DeviceUpdateBody {
@@ -277,6 +293,9 @@ pub async fn run(command: DeviceCommand, format: Format) -> Result<(), CliError>
                 gateway: (gateway.is_some() || no_gateway).then_some(gateway),
                 profile: (profile.is_some() || no_profile).then_some(profile),
                 password: password_file.as_deref().map(password::read).transpose()?,
+                login_token: login.token()?,
+                login: (login.login.is_some() || no_login).then_some(login.login),
+                login_token_hash: None,
             };
             update(device, patch, output).await?;
         }

@@ -12,11 +12,13 @@ const COLUMNS_MAX: usize = 2_000;
 const NAME_BYTES_MAX: usize = 512;
 
 /// The fields outside the twin, in the order of an export, each with the header names that select it.
-pub const FIELDS: [(&str, &[&str]); 12] = [
+pub const FIELDS: [(&str, &[&str]); 14] = [
     ("id", &["id", "device", "deviceid"]),
     ("status", &["status"]),
     ("gateway", &["gateway"]),
     ("profile", &["profile"]),
+    ("login", &["login"]),
+    ("login_token", &["logintoken"]),
     ("credentials", &["credentials"]),
     ("primary_key", &["primarykey", "key"]),
     ("secondary_key", &["secondarykey"]),

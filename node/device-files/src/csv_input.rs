@@ -126,13 +126,12 @@ impl CsvLayout {
         let mut record = Value::Object(Map::new());
         for (at, cell) in filled(row) {
             match self.columns.get(at).unwrap_or(&DeviceColumn::Unnamed) {
-                // No export writes this column, so it has no escapes. The error must not quote the cell.
-                DeviceColumn::Field("password") => {
-                    let rounded =
-                        "password: looks like a long number that a spreadsheet has rounded; format the column \
-                                   as text and save it again";
-                    cells::check_not_rounded(cell).map_err(|_| rounded)?;
-                    record["password"] = cell.into();
+                // No export writes these columns, so they have no escapes. The error must not quote the cell.
+                DeviceColumn::Field(field) if ["password", "login_token"].contains(field) => {
+                    let rounded = "looks like a long number that a spreadsheet has rounded; format the column as text \
+                                   and save it again";
+                    cells::check_not_rounded(cell).map_err(|_| format!("{field}: {rounded}"))?;
+                    record[field] = cell.into();
                 }
                 DeviceColumn::Field(field) => {
                     cells::check_not_rounded(cell).map_err(|reason| format!("{field}: {reason}"))?;

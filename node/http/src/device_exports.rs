@@ -2,7 +2,7 @@
 
 use actix_web::http::header::CACHE_CONTROL;
 use actix_web::HttpResponse;
-use actors::device::{CredentialsKind, DeviceCredentials, PasswordHash, RegistrationStatus, TwinSection};
+use actors::device::{CredentialsKind, DeviceCredentials, Login, PasswordHash, RegistrationStatus, TwinSection};
 use actors::expr::{Expr, ExprDialect};
 use actors::id::{DeviceId, DeviceKey};
 use actors::level::Level;
@@ -127,6 +127,7 @@ async fn record(
                     view.status
                 });
                 record.gateway = view.gateway.as_ref().map(ToString::to_string);
+                record.login = view.login().and_then(Login::as_name).map(str::to_owned);
                 record.profile = view.profile_name().map(str::to_owned);
             }
             InExport::Twin => {
@@ -142,6 +143,7 @@ async fn record(
         reported_properties: u64::from(document(TwinSection::Reported).is_some()),
         models: u64::from(twin.as_ref().is_some_and(|twin| twin.model.is_some())),
         enrollments: u64::from(view.enrolled.is_some()),
+        login_tokens: u64::from(view.login().is_some_and(Login::is_token)),
     };
     if has_credentials && with_credentials {
         let current = credentials::read_unaudited(context, &DeviceKey::new(context.tenant, view.id)).await?;

@@ -2,7 +2,7 @@
 
 use actix_web::http::header::ETAG;
 use actix_web::{web, HttpResponse};
-use actors::device::{AssignmentChange, Command, CommandResponse, DeviceView, Precondition, Refusal, TwinView};
+use actors::device::{AssignmentChange, Command, CommandResponse, DeviceView, Login, Precondition, Refusal, TwinView};
 use actors::expr::Expr;
 use actors::id::{DeviceId, DeviceKey, ShardId};
 use actors::level::Level;
@@ -35,6 +35,10 @@ pub(super) fn device_resource(view: &DeviceView, shard: ShardId) -> DeviceResour
         automatic: view.automatic,
         gateway: view.gateway.as_ref().map(ToString::to_string),
         profile: view.profile_name().map(str::to_owned),
+        login: view.login().and_then(Login::as_name).map(str::to_owned),
+        login_type: view
+            .login()
+            .map(|it| if it.is_token() { "token" } else { "name" }.to_owned()),
         credentials: view.credentials.name().to_owned(),
         enrollment: view.enrolled.as_ref().map(|enrolled| enrolled.group.clone()),
         connection: connection_state(view),
@@ -118,7 +122,10 @@ pub async fn put(
 }
 
 async fn assignment(context: &HttpRequestContext, body: &DeviceUpdateBody) -> Result<AssignmentChange, HttpProblem> {
-    let mut change = AssignmentChange::default();
+    let mut change = AssignmentChange {
+        profile: None,
+        login: crate::logins::of_registration(context, body).await?,
+    };
     match &body.profile {
         Some(Some(name)) => {
             profiles::prepare_assignment(context, &[name.as_str()]).await?;

@@ -65,6 +65,7 @@ mod ingest_slo;
 mod jobs;
 mod large_body;
 mod link_socket;
+mod logins;
 mod membership;
 mod messages;
 mod methods;

@@ -95,6 +95,8 @@ where
 /// Set in the protocol level by a bridging broker (Mosquitto's `try_private`). It has no effect, because a device never
 /// receives its own publishes.
 const BRIDGE: u8 = 0x80;
+/// One of the connect flags.
+const CLEAN_START: u8 = 0x02;
 
 /// Checks the received part of the first packet. Returns `None` while more input is needed, and the protocol level once
 /// the packet is complete.
@@ -179,10 +181,15 @@ fn decode(
             // The will becomes telemetry, which is subject to normal retention.
             input[at] = 1;
         }
+        // The codec rejects an empty client id without clean start, which MQTT 5 allows.
+        if super::trace::connect::client_id(input) == Some("") {
+            input[level_at + 1] |= CLEAN_START;
+        }
         let mut codec = v5::Codec::new(limits.packet_bytes_max, 0);
-        let Some((v5::Packet::Connect(connect), _)) = codec.decode(input).map_err(malformed)? else {
+        let Some((v5::Packet::Connect(mut connect), _)) = codec.decode(input).map_err(malformed)? else {
             return Err(ConnectReadError::WithConnack(level, ConnectRejection::Malformed));
         };
+        connect.clean_start = flags & CLEAN_START != 0;
         if let Some(max) = connect.max_packet_size {
             codec.set_max_outbound_size(max.get());
         }

@@ -8,6 +8,7 @@ pub mod azure;
 mod certificate_scope;
 pub mod dialect;
 mod hub;
+mod login;
 pub mod policy;
 pub mod sas;
 pub mod tenant;
@@ -16,6 +17,7 @@ pub use auth_failure::{has_expired, AuthFailure};
 pub use authenticator::{Authenticator, Certificate, ClaimedIdentity, ConnectClaim, IdentityRejection, SecurityMode};
 pub use certificate_scope::CertificateScope;
 pub use hub::{EdgeTenant, HubHosts};
+pub use login::ClaimedLogin;
 pub use tenant::RequestedHosts;
 
 /// The MQTT dialect of a connection, determined by its CONNECT.

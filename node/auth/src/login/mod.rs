@@ -10,6 +10,7 @@ mod recent;
 mod tables;
 #[cfg(test)]
 mod tests;
+mod user_names;
 
 use std::fmt;
 use std::net::IpAddr;

@@ -16,6 +16,7 @@ pub(super) struct LoginTables {
     pub(super) other_names: FailureLimiter<10, 5_000>,
     /// Hashes that were computed for wrong passwords, by network. Further ones wait.
     pub(super) networks: FailureLimiter<100, 100>,
+    pub(super) user_names: super::user_names::UserNameTables,
     /// A reconnect or a repeated mistake computes no hash.
     passwords: RecentMap<LoginKey, PasswordCheck>,
 }

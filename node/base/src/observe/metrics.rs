@@ -411,6 +411,8 @@ metrics_table! {
         "Device traces that are running on this node.";
     DEVICE_TRACE_DROPPED Counter "holdfast_device_trace_dropped_total" [] "events"
         "Events that were dropped from the device traces that this node served.";
+    ALIAS_LOGINS Counter "holdfast_alias_logins_total" ["result"] "logins"
+        "MQTT logins by user name instead of client id: accepted, refused, or limited (after too many unknown user names).";
     PASSWORD_LOGINS Counter "holdfast_password_logins_total" ["result"] "logins"
         "Logins of devices and webhooks with a password: accepted, wrong, limited (after too many failures), plaintext \
          (without TLS, from outside listen.plaintext_networks) or busy.";

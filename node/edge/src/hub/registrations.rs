@@ -37,7 +37,12 @@ impl EdgeHub {
         }
     }
 
-    fn registers_children(&self, _gateway: &DeviceKey, state: &DeviceState) -> bool {
-        state.profile_name().is_some()
+    fn registers_children(&self, gateway: &DeviceKey, state: &DeviceState) -> bool {
+        let definitions = self.cluster.definitions().borrow().clone();
+        let find = |name| node_profile_catalog::find(&definitions, gateway.tenant, name).ok();
+        state
+            .profile_name()
+            .and_then(find)
+            .is_some_and(|it| it.registers_children())
     }
 }

@@ -15,7 +15,7 @@ use super::{device_id, is_registered};
 use crate::context::HttpRequestContext;
 use crate::credentials::read_with_etag;
 use crate::problem::{AccessKind, HttpProblem, ProblemKind};
-use crate::{definitions, profiles, twin};
+use crate::{definitions, logins, profiles, twin};
 
 /// With a warning.
 pub type DeviceOutcome = Result<(ImportOutcome, Option<&'static str>), HttpProblem>;
@@ -84,7 +84,7 @@ impl DeviceImporter<'_> {
 
     /// Returns `false` if the device is already registered.
     async fn create(&self, device: &DeviceKey, record: &DeviceRecord, new: NewDevice) -> Result<bool, HttpProblem> {
-        let command = Command::CreateDevice(Box::new(new)).with_assignment(assignment(record));
+        let command = Command::CreateDevice(Box::new(new)).with_assignment(assignment(record)?);
         let created = match &self.dry_run {
             Some(dry_run) => dry_run.create(self.context, device, command).await,
             None => self.call(device, command).await,
@@ -151,7 +151,7 @@ impl DeviceImporter<'_> {
             gateway: new.gateway.map(Some),
             credentials,
         };
-        commands.push(patch.with_assignment(assignment(record)));
+        commands.push(patch.with_assignment(assignment(record)?));
         if let Some(dry_run) = &self.dry_run {
             let existing = NewDevice {
                 status: RegistrationStatus::Enabled,
@@ -161,6 +161,7 @@ impl DeviceImporter<'_> {
             };
             commands.insert(0, Command::CreateDevice(Box::new(existing)));
             dry_run.simulate(device, &commands)?;
+            dry_run.claim_login(self.context, device, &assignment(record)?).await?;
         } else {
             for command in commands {
                 self.call(device, command).await?;
@@ -180,11 +181,11 @@ impl DeviceImporter<'_> {
     }
 }
 
-fn assignment(record: &DeviceRecord) -> AssignmentChange {
-    AssignmentChange {
+fn assignment(record: &DeviceRecord) -> Result<AssignmentChange, HttpProblem> {
+    Ok(AssignmentChange {
         profile: record.profile.as_deref().map(|name| Some(name.into())),
-        ..AssignmentChange::default()
-    }
+        login: logins::parse(record.login.as_deref(), record.login_token.as_ref())?.map(Some),
+    })
 }
 
 /// Whether the merge patch would leave the section unchanged.

@@ -3,15 +3,15 @@
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
-use actors::device::{apply, decide, Command, DeviceState, Policy, Refusal};
-use actors::id::{DeviceKey, MODULES_PER_DEVICE_MAX};
+use actors::device::{apply, decide, AssignmentChange, Command, CommandResponse, DeviceState, Policy, Refusal};
+use actors::id::{DeviceId, DeviceKey, MODULES_PER_DEVICE_MAX};
 use node_api::device_imports::EarlierDryRuns;
 use node_base::clock::now;
 
 use super::is_registered;
 use crate::context::HttpRequestContext;
 use crate::devices::{modules, remaining_device_quota};
-use crate::problem::{AccessKind, HttpProblem};
+use crate::problem::{AccessKind, HttpProblem, ProblemKind};
 
 pub struct ImportDryRun {
     policy: Policy,
@@ -20,6 +20,8 @@ pub struct ImportDryRun {
     new_devices: RefCell<BTreeSet<String>>,
     /// By device.
     new_modules: RefCell<BTreeMap<String, usize>>,
+    /// The device of each alias that this request has claimed.
+    new_aliases: RefCell<BTreeMap<DeviceId, DeviceId>>,
 }
 
 impl ImportDryRun {
@@ -33,6 +35,7 @@ impl ImportDryRun {
             quota: RefCell::new(quota.zip(remaining.map(|count| count.saturating_sub(earlier.created)))),
             new_devices: RefCell::new(earlier.devices.into_iter().collect()),
             new_modules: RefCell::default(),
+            new_aliases: RefCell::default(),
         }
     }
 
@@ -46,7 +49,10 @@ impl ImportDryRun {
         if is_registered(context, device).await? {
             return Err(refused(Refusal::AlreadyRegistered));
         }
-        self.simulate(device, &[command])?;
+        self.simulate(device, std::slice::from_ref(&command))?;
+        if let Some(change) = command.assignment_change() {
+            self.claim_login(context, device, change).await?;
+        }
         let owner = device.device.owner().to_owned();
         let Some(parent) = device.parent() else {
             if let Some((max, remaining)) = &mut *self.quota.borrow_mut() {
@@ -73,6 +79,35 @@ impl ImportDryRun {
         }
         *added += 1;
         Ok(())
+    }
+
+    /// Fails if another device has the new login, in the cluster or in this request.
+    pub async fn claim_login(
+        &self,
+        context: &HttpRequestContext,
+        device: &DeviceKey,
+        change: &AssignmentChange,
+    ) -> Result<(), HttpProblem> {
+        let Some(Some(login)) = &change.login else {
+            return Ok(());
+        };
+        let alias = DeviceKey::new(device.tenant, login.digest().alias());
+        let stored = match context.call(&alias, Command::ReadDevice, AccessKind::Read).await {
+            Ok(reply) => match reply.answer {
+                CommandResponse::Device(view) => view.gateway,
+                _ => None,
+            },
+            Err(problem) if problem.kind == ProblemKind::DeviceNotFound => None,
+            Err(problem) => return Err(problem),
+        };
+        let mut aliases = self.new_aliases.borrow_mut();
+        let first = stored.unwrap_or_else(|| device.device.clone());
+        let holder = aliases.entry(alias.device).or_insert(first).clone();
+        if holder == device.device {
+            Ok(())
+        } else {
+            Err(refused(Refusal::LoginTaken { device: holder }))
+        }
     }
 
     /// Runs the commands on a device that is not registered yet, in memory.

@@ -27,7 +27,7 @@ use super::body::JSON;
 use super::context::HttpRequestContext;
 use super::devices::remaining_device_quota;
 use super::problem::{AccessKind, HttpProblem, ProblemKind};
-use super::{large_body, profiles};
+use super::{large_body, logins, profiles};
 
 /// Per request.
 const CONCURRENT_DEVICES: usize = 256;
@@ -63,6 +63,10 @@ pub async fn post(context: HttpRequestContext, payload: web::Payload) -> Result<
     let has_password = |record: &DeviceRecord| record.password.is_some() || record.password_hash.is_some();
     if records.iter().flatten().any(has_password) {
         crate::passwords::require_level(&context).await?;
+    }
+    let has_token = records.iter().flatten().any(|it| it.login_token.is_some());
+    if has_token || records.iter().flatten().any(|it| it.login.is_some()) {
+        logins::prepare(&context, has_token).await?;
     }
     let dry_run = if body.dry_run {
         Some(ImportDryRun::new(&context, body.earlier.clone().unwrap_or_default()).await)

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use actors::device::jobs::ManagedPath;
 use actors::device::{
-    DeviceCredentials, DeviceRegistration, DeviceState, KeyOwner, KeyProtection, RegistrationStatus, TwinSection,
+    DeviceCredentials, DeviceRegistration, DeviceState, KeyOwner, KeyProtection, Login, RegistrationStatus, TwinSection,
 };
 use actors::id::DeviceKey;
 use base64::Engine as _;
@@ -78,7 +78,14 @@ pub async fn write(
     let (api, mut outcome) = (DeviceApi { cluster, id }, DeviceRestoreOutcome::default());
     if let Some(registration) = &state.registration {
         match api.register(key, registration, keys).await {
-            Ok(true) => outcome.restored.extend(["registration", "credentials"]),
+            Ok(true) => {
+                outcome.restored.extend(["registration", "credentials"]);
+                // Separately, because another device may have taken the login.
+                if let Some(patch) = registration.login().map(login_patch) {
+                    let written = with_retry(|| cluster.update_device(id, &patch, None)).await;
+                    outcome.record("login", written.map_err(CliError::from));
+                }
+            }
             Ok(false) => {}
             Err(failure) => return DeviceRestoreOutcome::failed(failure),
         }
@@ -121,7 +128,7 @@ impl DeviceApi<'_> {
             status: Some(status),
             gateway: Some(registration.gateway.clone()),
             profile: profile.map(|name| Some(name.to_owned())),
-            password: None,
+            ..DeviceUpdateBody::default()
         };
         let (disabled, restored) = (
             with_status(RegistrationStatus::Disabled),
@@ -143,6 +150,14 @@ impl DeviceApi<'_> {
         );
         with_retry(|| self.cluster.put_desired(self.id, &merged.desired, merged.overrides)).await?;
         Ok(merged.managed_paths)
+    }
+}
+
+fn login_patch(login: &Login) -> DeviceUpdateBody {
+    DeviceUpdateBody {
+        login: login.as_name().map(|name| Some(name.to_owned())),
+        login_token_hash: login.is_token().then(|| login.digest().0.to_vec()),
+        ..DeviceUpdateBody::default()
     }
 }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use actors::device::LoginDigest;
 use actors::id::TenantId;
 use bytestring::ByteString;
 use cluster::audit::CLUSTER;
@@ -31,6 +32,8 @@ pub(super) struct ConnectAttempt<'a> {
     pub(super) stream: &'a ClientStream,
     pub(super) tracer: Option<&'a DeviceTracer>,
     pub(super) reading: CredentialReading,
+    /// Set if the request names the device that this login has led to.
+    pub(super) login: Option<LoginDigest>,
 }
 
 /// The session, its dialect, and the remaining validity of the credentials.
@@ -46,6 +49,8 @@ pub(super) struct ConnectDenial {
     /// The address that the client should use instead.
     pub(super) server: Option<ByteString>,
     pub(super) password: PasswordStage,
+    /// The request to record instead of the client's, if a login has led to a device.
+    pub(super) as_device: Option<Box<MqttConnectRequest>>,
 }
 
 impl ConnectDenial {
@@ -71,6 +76,7 @@ impl From<ConnectRejection> for ConnectDenial {
             tenant: CLUSTER,
             server: None,
             password: PasswordStage::NotReached,
+            as_device: None,
         }
     }
 }
@@ -87,7 +93,21 @@ impl ConnectAttempt<'_> {
         opened.map_err(|denial| self.record(self.count_failure(denial)))
     }
 
+    /// Tries the client id, and then the user name as a login.
     pub(super) async fn open_device(&self) -> ConnectOutcome {
+        let may_register = self.request.username.is_some() && self.shared.policy.get().auto_register;
+        let first = if may_register && Box::pin(self.has_only_login()).await? {
+            ConnectRejection::NotAuthorised.into()
+        } else {
+            match self.open_by_client_id().await {
+                Err(denial) => denial,
+                opened => return opened,
+            }
+        };
+        Box::pin(self.open_by_login(first)).await
+    }
+
+    pub(super) async fn open_by_client_id(&self) -> ConnectOutcome {
         let client = self.identify()?;
         self.open_as(client).await
     }
@@ -120,7 +140,7 @@ impl ConnectAttempt<'_> {
             let record = Denial {
                 actor: "nobody".into(),
                 operation: "MQTT CONNECT",
-                device: &self.request.client_id,
+                device: &denial.as_device.as_deref().unwrap_or(self.request).client_id,
                 after: detail.audit_json(),
             };
             record.record(self.shared, denial.tenant, self.peer.ip());

@@ -64,7 +64,7 @@ impl ConnectAttempt<'_> {
             protocol: self.protocol.level(),
             will,
             via: None,
-            proof: policy_key.map_or_else(|| identity.proof.clone(), |by| AuthProof::Policy(by.key)),
+            proof: self.with_login(policy_key.map_or_else(|| identity.proof.clone(), |by| AuthProof::Policy(by.key))),
             connect_id: rand::random(),
             model: identity.model.clone(),
         }

@@ -88,6 +88,7 @@ pub(super) fn accept(
     protocol.connack(out, v3, || v5::ConnectAck {
         session_present: opened.session_present,
         reason_code: v5::ConnectAckReason::Success,
+        assigned_client_id: request.client_id.is_empty().then(|| opened.key.device.as_str().into()),
         session_expiry_interval_secs: (opened.expiry_secs != request.expiry_secs).then_some(opened.expiry_secs),
         receive_max: NonZeroU16::new(limits.receive_maximum).unwrap_or(NonZeroU16::MIN),
         max_qos: if shared.devices.level() >= Level::EXACTLY_ONCE {

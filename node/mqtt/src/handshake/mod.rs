@@ -7,6 +7,7 @@ mod authorize;
 mod commit;
 mod connack;
 mod identify;
+mod login;
 mod open_session;
 mod password;
 mod profile;
@@ -134,6 +135,7 @@ async fn respond(
         stream: socket.stream(),
         tracer,
         reading: CredentialReading::Usual,
+        login: None,
     };
     // Other clients are refused as devices.
     let is_allowed = attempt.is_network_allowed();
@@ -182,8 +184,13 @@ async fn respond(
             Some(AdmittedClient::Device(Box::new(admitted)))
         }
         Err(ConnectDenial {
-            entry, detail, server, ..
+            entry,
+            detail,
+            server,
+            as_device,
+            ..
         }) => {
+            let request = as_device.map_or(request, |request| *request);
             metrics::connect(protocol.name(), entry.label());
             if detail.is_none() {
                 refusals::record(shared, (socket.stream(), peer), &request, entry);

@@ -70,7 +70,7 @@ pub(crate) fn undecoded<S>(socket: &Socket<S>, peer: ClientAddress) -> Option<De
     Some(DeviceTracer::of_claim(None, id)?.over(socket.trace.protocol(), peer))
 }
 
-pub(super) fn client_id(input: &[u8]) -> Option<&str> {
+pub(crate) fn client_id(input: &[u8]) -> Option<&str> {
     let PacketFrame::Packet {
         first: 0x10, header, ..
     } = front(input)

@@ -144,6 +144,11 @@ impl ExportSummary {
                 "reported properties",
                 "devices must report them again",
             ),
+            (
+                omitted.login_tokens,
+                "login token",
+                "add the column login_token to an import",
+            ),
             (omitted.models, "model", "assign the models again after an import"),
             (
                 omitted.enrollments,
