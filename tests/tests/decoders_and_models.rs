@@ -19,6 +19,16 @@ fn senml_readings_keep_their_times() {
 }
 
 #[test]
+fn text_and_line_protocol_need_no_decoder_with_a_profile() {
+    run_script("HOLDFAST_PYTHON", "text_payloads.py", "through_a_profile");
+}
+
+#[test]
+fn text_and_line_protocol_decoders_reach_archived_rows() {
+    run_script("HOLDFAST_PYTHON", "text_payloads.py", "decoders");
+}
+
+#[test]
 fn a_component_is_a_value_in_rules_series_and_sql() {
     run_script("HOLDFAST_PYTHON", "redecoding.py", "components");
 }

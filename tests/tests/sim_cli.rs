@@ -58,6 +58,11 @@ fn init_writes_a_valid_scenario_and_never_overwrites() {
 }
 
 #[test]
+fn simulated_devices_use_the_topics_of_their_profile() {
+    holdfast_tests::scenarios::run_script("HOLDFAST_PYTHON", "simulated_profiles.py", "production");
+}
+
+#[test]
 fn profiles_are_listed_and_shown() {
     let (code, text) = sim(&["profiles"]);
     assert_eq!(code, PASS);
