@@ -106,6 +106,8 @@ def refusals(cluster: Stamp, _: Stamp) -> None:
         (0x30, string("a")),
     ]:
         RawMqtt(dial(address)).exchange(first, body)
+    cluster.request("PUT", "/api/v1/devices/off", {"status": "disabled"})
+    assert RawMqtt(dial(address)).connect("off") == 5
     lamp = RawMqtt(dial(address))
     assert lamp.connect("lamp") == 0
     assert lamp.exchange(0x30, string("devices/lamp/#")) == b""
@@ -113,7 +115,15 @@ def refusals(cluster: Stamp, _: Stamp) -> None:
     def recorded() -> str:
         return json.dumps(cluster.request("GET", "/api/v1/audit?kind=refused")["items"])
 
-    reasons = ["will-topic", "unsupported-protocol", "malformed", "bad-client-id", "not-connect", "topic-name"]
+    reasons = [
+        "will-topic",
+        "unsupported-protocol",
+        "malformed",
+        "bad-client-id",
+        "not-connect",
+        "topic-name",
+        "disabled",
+    ]
     eventually(f"{reasons} are recorded", lambda: all(reason in recorded() for reason in reasons))
     assert "tele/lamp/LWT" in recorded() and "hunter2" not in recorded()
 

@@ -89,7 +89,7 @@ pub fn apply(state: &mut DeviceState, event: &Event, at: Timestamp) -> Result<()
             state.consume_ordinal(*ordinal)?;
             state.windows.renew_packet(*packet_id, at);
         }
-        Event::PacketIdChanged(changed) => require(changed.apply(state), "there is no session")?,
+        Event::PacketIdChanged(changed) => changed.apply(state),
         Event::Audited(_) => return Ok(()),
         Event::JobExecutionChanged(execution) => {
             require(state.registration.is_some(), "the device is not registered")?;

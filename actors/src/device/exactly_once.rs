@@ -15,7 +15,7 @@ use crate::id::{DeviceId, DEVICE_ID_LEN_MAX};
 /// evicted. All replicas must agree on it, so it is part of the storage format.
 pub const UNRELEASED_MAX: usize = 4096;
 
-/// One step of a QoS 2 exchange. It consumes an ordinal of the session.
+/// One step of a QoS 2 exchange. Except for `ReleaseInChild`, it consumes an ordinal of the session.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ExactlyOnceCommand {
     pub fence: Fence,
@@ -40,6 +40,9 @@ pub enum ExactlyOnceStep {
     Release,
     /// Removes a delegated ID after the child has released it.
     EndDelegation,
+    /// Sent to `child`. It has no ordinal and needs no open session, so that it does not bring a child back online.
+    /// It is never refused, because a refusal would end the gateway device's connection.
+    ReleaseInChild { gateway: DeviceId, child: DeviceId },
 }
 
 impl From<ExactlyOnceCommand> for Command {
@@ -81,27 +84,25 @@ impl DeviceState {
 }
 
 impl PacketIdChanged {
-    /// Returns false, and changes nothing, if there is no session.
-    pub(super) fn apply(&self, state: &mut DeviceState) -> bool {
+    pub(super) fn apply(&self, state: &mut DeviceState) {
+        if self.packet.is_none() {
+            // The next publish with this ID is new, even with the DUP flag and the same payload.
+            state.windows.free_packet(self.packet_id);
+        }
         let Some(session) = state.session.as_deref_mut() else {
-            return false;
+            return;
         };
         let packets = &mut session.unreleased.get_or_insert_default().0;
         if let Some(at) = packets.iter().position(|it| it.0 == self.packet_id) {
             packets.remove(at);
         }
-        match &self.packet {
-            Some(packet) => {
-                if packets.len() >= UNRELEASED_MAX {
-                    packets.pop_front();
-                }
-                packets.push_back((self.packet_id, packet.clone()));
+        if let Some(packet) = &self.packet {
+            if packets.len() >= UNRELEASED_MAX {
+                packets.pop_front();
             }
-            // The next publish with this ID is new, even with the DUP flag and the same payload.
-            None => state.windows.free_packet(self.packet_id),
+            packets.push_back((self.packet_id, packet.clone()));
         }
         session.unreleased.take_if(|it| it.0.is_empty());
-        true
     }
 }
 

@@ -633,7 +633,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         if let Some(tracer) = self.tracer() {
             reply = tracer.time(&command).finish_before(reply);
         }
-        self.shared.devices.submit(self.key.clone(), command, reply);
+        self.shared.devices.submit(self.recipient_of(&command), command, reply);
     }
 
     fn on_announced(&mut self, result: CallResult) -> Result<(), DisconnectCause> {

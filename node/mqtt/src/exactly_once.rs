@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU16;
 
 use actors::device::{Command, CommandResponse, ExactlyOnceCommand, ExactlyOnceStep, Fence};
-use actors::id::{DeviceId, DEVICE_ID_LEN_MAX};
+use actors::id::{DeviceId, DeviceKey, DEVICE_ID_LEN_MAX};
 use actors::ports::CallReply;
 use rmqtt_codec::types::{Publish, QoS};
 use rmqtt_codec::v5::{PublishAckReason, UserProperties};
@@ -17,6 +17,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use super::child_requests::TargetChild;
 use super::connection::MqttConnection;
 use super::inflight::{CompletionAction, InFlightOutcome};
+use super::proto::ClientPacket;
 use super::publish::digest;
 
 /// By packet ID, from PUBLISH to PUBCOMP.
@@ -126,8 +127,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
 
     /// Handles PUBREL. An ID that this connection does not know may be from an earlier one.
     pub(super) fn on_release(&mut self, packet_id: NonZeroU16) {
+        // The release must not overtake its publish, which may be on the way to a child.
+        if self.inflight.publish_with(packet_id).is_some() {
+            return self.hold(ClientPacket::PubRel { packet_id });
+        }
         match self.qos2.0.get(&packet_id).map(|it| it.child.clone()) {
-            Some(Some(child)) => return self.release_in_child(packet_id, &child),
+            Some(Some(child)) => return self.release_in_child(packet_id, child),
             Some(None) => {}
             // It is a write, for which no publish was charged.
             None => self.charge_or_throttle(0),
@@ -139,7 +144,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         );
     }
 
-    /// Sends PUBCOMP, unless a child still has to release the ID. A child that was refused has no session to release.
+    /// Sends PUBCOMP, unless a child still has to release the ID.
     pub(super) fn on_released(&mut self, packet_id: NonZeroU16, outcome: InFlightOutcome) {
         if let InFlightOutcome::Device(Ok(CallReply {
             answer: CommandResponse::Delegated(child),
@@ -154,7 +159,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
                 child: Some(child.clone()),
             };
             self.qos2.0.insert(packet_id, exchange);
-            return self.release_in_child(packet_id, &child);
+            return self.release_in_child(packet_id, child);
         }
         self.end_exchange(packet_id);
         if !self.client_disconnected {
@@ -162,14 +167,26 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         }
     }
 
-    fn release_in_child(&mut self, packet_id: NonZeroU16, child: &DeviceId) {
-        // Even without capacity: the release must not be lost, and the receive window bounds the excess.
-        self.ensure_capacity_for(&Some(child.clone()), 0);
-        let (after, now) = (CompletionAction::PubComp { packet_id }, self.now);
-        let number = self.inflight.push_delegated(after, 0, 0, now);
-        let release = |fence| step_command(fence, packet_id, ExactlyOnceStep::Release);
-        self.children()
-            .push(child, CompletionAction::ForChild { number }, now, release);
+    /// Queued like a read of the connected device, so it is retried without a channel for the child.
+    fn release_in_child(&mut self, packet_id: NonZeroU16, child: DeviceId) {
+        let fence = Fence {
+            generation: self.session.generation,
+            ordinal: 0,
+        };
+        let gateway = self.key.device.clone();
+        let release = step_command(fence, packet_id, ExactlyOnceStep::ReleaseInChild { gateway, child });
+        self.inflight
+            .push_read(CompletionAction::PubComp { packet_id }, release, self.now);
+    }
+
+    /// The device that executes a command from the connected device's queue.
+    pub(super) fn recipient_of(&self, command: &Command) -> DeviceKey {
+        if let Command::ExactlyOnce(request) = command {
+            if let ExactlyOnceStep::ReleaseInChild { child, .. } = &request.step {
+                return DeviceKey::new(self.key.tenant, child.clone());
+            }
+        }
+        self.key.clone()
     }
 
     /// The client need not wait for the end of a delegation: the next use of the ID replaces one that is left behind.

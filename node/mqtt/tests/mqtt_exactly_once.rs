@@ -85,6 +85,19 @@ fn a_packet_id_is_a_duplicate_until_its_release_on_any_connection() {
     }
 }
 
+#[test]
+fn a_release_does_not_bring_a_child_online() {
+    with_gateway(MqttLimits::default(), |bench| async move {
+        child_of_hub(&bench, "door", RegistrationStatus::Enabled);
+        let mut hub = resume(&bench, "hub").await;
+        store(&mut hub, qos2(1, "devices/door/telemetry", "1", false)).await;
+        hub = resume(&bench, "hub").await;
+        bench.until_offline("door").await;
+        release(&mut hub, 1).await;
+        assert!(!has_unreleased(&bench, "door") && bench.fake.state("door").connected_via().is_none());
+    });
+}
+
 /// MQTT 3.1.1 has no receive maximum, and the releases are behind all publishes in the socket.
 #[test]
 fn a_burst_beyond_the_receive_window_is_stored_once() {

@@ -2,10 +2,18 @@
 
 use super::{decide, DecisionContext};
 use crate::device::{Event, ExactlyOnceCommand, ExactlyOnceStep, PacketIdChanged, Refusal, UnreleasedPacket};
+use crate::id::DeviceId;
 
 impl DecisionContext<'_> {
     pub(super) fn decide_exactly_once(&self, request: &ExactlyOnceCommand) -> Result<Vec<Event>, Refusal> {
         let ExactlyOnceCommand { fence, packet_id, step } = request;
+        let changed = |packet| {
+            let packet_id = *packet_id;
+            Event::PacketIdChanged(Box::new(PacketIdChanged { packet_id, packet }))
+        };
+        if let ExactlyOnceStep::ReleaseInChild { gateway, .. } = step {
+            return Ok(Vec::from_iter(self.has_packet_ids_of(gateway).then(|| changed(None))));
+        }
         let Some(mut events) = self.admit(fence)? else {
             return Ok(Vec::new());
         };
@@ -33,10 +41,17 @@ impl DecisionContext<'_> {
             }
             ExactlyOnceStep::Delegate(child) => Some(UnreleasedPacket::Delegated(child.clone())),
             ExactlyOnceStep::Release if matches!(known, Some(UnreleasedPacket::Delegated(_))) => return Ok(events),
-            ExactlyOnceStep::Release | ExactlyOnceStep::EndDelegation => None,
+            ExactlyOnceStep::Release | ExactlyOnceStep::EndDelegation | ExactlyOnceStep::ReleaseInChild { .. } => None,
         };
-        let packet_id = *packet_id;
-        events.push(Event::PacketIdChanged(Box::new(PacketIdChanged { packet_id, packet })));
+        events.push(changed(packet));
         Ok(events)
+    }
+
+    /// A direct connection has packet IDs of its own.
+    fn has_packet_ids_of(&self, gateway: &DeviceId) -> bool {
+        match self.state.session.as_deref() {
+            Some(session) => session.via.as_ref() == Some(gateway),
+            None => self.registered().is_ok_and(|it| it.gateway.as_ref() == Some(gateway)),
+        }
     }
 }

@@ -172,7 +172,7 @@ fn a_client_that_never_releases_has_bounded_state() {
     let mut state = SessionFixture::new().state;
     for packet_id in 0..=UNRELEASED_MAX as u16 {
         let packet = Some(UnreleasedPacket::Stored { digest: 7 });
-        assert!(PacketIdChanged { packet_id, packet }.apply(&mut state));
+        PacketIdChanged { packet_id, packet }.apply(&mut state);
     }
     assert!(state.unreleased(0).is_none() && state.unreleased(1).is_some());
 }

@@ -224,18 +224,6 @@ fn is_forbidden_in_stream(character: char) -> bool {
         || code & 0xfffe == 0xfffe
 }
 
-/// The stream for any topic. If the topic is no stream name, forbidden characters become `_`, and the name is
-/// shortened and ends with `~` and a hash of the topic, so that different topics remain different streams.
-pub fn stream_of(topic: &str) -> String {
-    if topic.is_empty() || is_stream_name(topic) {
-        return topic.to_owned();
-    }
-    let start = &topic[..topic.floor_char_boundary(STREAM_LEN_MAX - 9)];
-    let is_too_deep = is_too_deep(start);
-    let start = start.replace(|it| is_forbidden_in_stream(it) || (is_too_deep && it == '/'), "_");
-    format!("{start}~{:08x}", name_hash(topic))
-}
-
 /// A substitute for a stream name that [`is_flat_stream`] rejects. Different streams remain different.
 pub fn flat_stream_of(stream: &str) -> String {
     let replace = |it: char| if it.is_ascii_alphanumeric() { it } else { '_' };
@@ -544,22 +532,6 @@ mod tests {
         assert!(stream(256).is_ok());
         assert!(is_stream_name(&"a/".repeat(128)) && !is_stream_name(&"/".repeat(129)));
         assert_eq!(stream(257), Err(TopicError::Invalid));
-    }
-
-    #[test]
-    fn every_topic_has_its_own_stream() {
-        assert_eq!(stream_of("/tele//Küche 1/$x"), "/tele//Küche 1/$x");
-        let long = "ü".repeat(200);
-        let streams = [
-            "a\nb",
-            "a\tb",
-            &"/".repeat(200),
-            &format!("{long}1"),
-            &format!("{long}2"),
-        ]
-        .map(stream_of);
-        assert!(streams.iter().all(|stream| is_stream_name(stream)), "{streams:?}");
-        assert_eq!(std::collections::BTreeSet::from(streams).len(), 5);
     }
 
     #[test]

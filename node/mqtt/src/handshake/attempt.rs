@@ -49,6 +49,8 @@ pub(super) struct ConnectDenial {
     /// The address that the client should use instead.
     pub(super) server: Option<ByteString>,
     pub(super) password: PasswordStage,
+    /// Set if the device does not exist or is disabled. Only the audit log reveals it.
+    pub(super) device_status: Option<&'static str>,
     /// The request to record instead of the client's, if a login has led to a device.
     pub(super) as_device: Option<Box<MqttConnectRequest>>,
 }
@@ -76,6 +78,7 @@ impl From<ConnectRejection> for ConnectDenial {
             tenant: CLUSTER,
             server: None,
             password: PasswordStage::NotReached,
+            device_status: None,
             as_device: None,
         }
     }
@@ -137,11 +140,15 @@ impl ConnectAttempt<'_> {
     /// Records a failed authentication or authorization in the audit log.
     pub(super) fn record(&self, denial: ConnectDenial) -> ConnectDenial {
         if let Some(detail) = denial.detail {
+            let mut after = detail.audit_json();
+            if let Some(status) = denial.device_status {
+                after["device"] = status.into();
+            }
             let record = Denial {
                 actor: "nobody".into(),
                 operation: "MQTT CONNECT",
                 device: &denial.as_device.as_deref().unwrap_or(self.request).client_id,
-                after: detail.audit_json(),
+                after,
             };
             record.record(self.shared, denial.tenant, self.peer.ip());
         }

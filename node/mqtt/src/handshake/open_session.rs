@@ -137,6 +137,7 @@ pub(super) async fn open_until(
     let deadline = Instant::now() + limits.open_timeout + 4 * shared.devices.round_trip_max();
     let mut pause = limits.retry_min;
     let (mut in_doubt, mut password) = (false, PasswordStage::NotReached);
+    let mut device_status = None;
     let limiter = shared.limiters.for_shard(shared.devices.shard_of(key));
     let rejection = loop {
         let remaining = deadline.saturating_duration_since(Instant::now());
@@ -169,6 +170,11 @@ pub(super) async fn open_until(
         if let CallError::Refused(Refusal::PasswordRequired(stored)) = &error {
             password = PasswordStage::Required(stored.clone());
         }
+        device_status = match &error {
+            CallError::Refused(Refusal::NotRegistered) => Some("not-registered"),
+            CallError::Refused(Refusal::Disabled) => Some("disabled"),
+            _ => None,
+        };
         if let Some(rejection) = reasons::connect_rejection(&error) {
             break rejection;
         }
@@ -184,6 +190,7 @@ pub(super) async fn open_until(
     }
     Err(ConnectDenial {
         password,
+        device_status,
         ..rejection.into()
     })
 }
