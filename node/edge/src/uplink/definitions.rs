@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use actors::id::TenantId;
+use actors::level::Level;
 use actors::rules::DetectorKind;
 use cluster::api::digest_of;
 use cluster::catalog::{DefinitionChange, DefinitionKind};
@@ -86,11 +87,14 @@ impl EdgeUplink {
             .await?;
         }
         for EdgeDefinition { kind, name, mut text } in known.iter().cloned() {
-            if kind == DefinitionKind::Profile && self.cluster.level() < kind.properties().level {
-                failure = Err(EdgeError::Invalid(format!(
+            let lacks_level = || kind == DefinitionKind::Profile && self.cluster.level() < Level::PROFILES;
+            if lacks_level() {
+                self.finish_upgrade("install a profile").await;
+            }
+            if lacks_level() {
+                return Err(EdgeError::Unavailable(format!(
                     "the profile {name} waits until the edge has raised its feature level"
                 )));
-                continue;
             }
             if kind == DefinitionKind::Rule {
                 text = local_rule(&text, &*self.settings.has_destination);
