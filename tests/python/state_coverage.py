@@ -47,6 +47,7 @@ CLAIMS = {
     "model settings": ["ModelSettings"],
     "standing assignments": ["ModelAssignment"],
     "decoders": ["Decoder"],
+    "profiles": ["Profile"],
     "SLOs": ["Slo"],
     "dashboards": ["Dashboard"],
     "settings": ["Settings"],

@@ -40,6 +40,7 @@ DEFINITIONS: dict[str, object] = {
     "rules/valve": {"run_at": "edge", "raise": "body.leak", "then": [{"twin": {"desired": {"valve": "closed"}}}]},
     "retention-policies/default": {"rollups": [{"every": "1d"}]},
     "decoders/binary": {"format": "cbor", "where": "stream = 'binary'"},
+    "profiles/plug": {"source": '[[publish]]\ntopic = "tele/{stream...}"\nto = "telemetry"\n'},
     "slos/delivery": {"indicator": "delivery", "target": 0.9},
     "dashboards/fleet": {"title": "Fleet", "panels": [{"title": "One", "type": "table", "query": "SELECT 1"}]},
     f"models/{MODEL}": {"@context": "dtmi:dtdl:context;3", "@id": MODEL, "@type": "Interface"},

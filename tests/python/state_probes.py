@@ -211,6 +211,7 @@ PROBES = {
     ),
     "standing assignments": Probe(resources("model-assignments")),
     "decoders": Probe(resources("decoders")),
+    "profiles": Probe(resources("profiles/plug")),
     "SLOs": Probe(lambda cluster, _: [[it["name"], it["indicator"], it["target"]] for it in cluster.get("slos")]),
     "dashboards": Probe(resources("dashboards/fleet")),
     "settings": Probe(resources("tenants/{tenant}/settings/history")),

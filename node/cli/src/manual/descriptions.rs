@@ -341,7 +341,7 @@ pub const PROSE: &[(&str, &str)] = &[
     (
         "device import",
         "Registers devices and modules with their credentials, tags and desired properties. A CSV file needs an id \
-         column, and may have status, gateway, primary_key, secondary_key, password, \
+         column, and may have status, gateway, profile, primary_key, secondary_key, password, \
          primary_thumbprint, secondary_thumbprint, \
          credentials, certificates, tags.NAME and desired.NAME. An invalid line fails alone; --output csv prints the \
          result of every line. After an interruption, run the command again.",
