@@ -6,7 +6,7 @@ use actors::wire::text;
 use toml_edit::Document;
 
 use crate::bindings::SESSION_VARIABLES_MAX;
-use crate::downlink::DownlinkTemplate;
+use crate::downlink_template::DownlinkTemplate;
 use crate::expression::{BodyProjection, Expression};
 use crate::pattern::TopicPattern;
 use crate::payload_template::PayloadTemplate;

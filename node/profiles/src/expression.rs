@@ -1,9 +1,11 @@
 //! Evaluates the expressions of an entry against a publish. The payload is parsed only if an expression reads it.
 
 use std::cell::OnceCell;
+use std::collections::BTreeMap;
 
 use actors::device::TwinSection;
 use actors::expr::{lookup, Expr, ExprDialect, ExprSubject, ExprValue, FieldPath, NameRoot, NotLoaded, TwinProjection};
+use serde_json::value::RawValue;
 use serde_json::Value as Json;
 
 use crate::pattern::{TopicCaptures, TopicPattern};
@@ -60,6 +62,21 @@ impl Expression {
 
     pub fn value<'a>(&'a self, publish: &'a MatchedPublish<'_>) -> ExprValue<'a> {
         self.expr.value(publish).unwrap_or(ExprValue::Null)
+    }
+
+    /// The value as JSON. A member of the payload keeps its text, because a parsed number can lose digits.
+    pub fn json_value(&self, publish: &MatchedPublish<'_>) -> String {
+        let as_written = |steps: &[String]| {
+            let mut json = std::str::from_utf8(trimmed(publish.payload)).ok()?;
+            for step in steps {
+                let members: BTreeMap<String, &RawValue> = serde_json::from_str(json).ok()?;
+                json = members.get(step).copied()?.get();
+            }
+            Some(json.to_owned())
+        };
+        let path = self.expr.unit_source().and_then(FieldPath::body_path);
+        let written = path.filter(|steps| !steps.is_empty()).and_then(as_written);
+        written.unwrap_or_else(|| self.value(publish).to_json())
     }
 
     /// The value if it is a number or text that is not empty.

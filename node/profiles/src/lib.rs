@@ -9,6 +9,7 @@ mod bindings;
 mod built_in;
 mod compile;
 mod downlink;
+mod downlink_template;
 mod explain;
 mod expression;
 mod names;
@@ -30,7 +31,7 @@ pub use names::{child_id, child_name, stream_name};
 pub use table::ProfileError;
 pub use uplink::{problem_property, TelemetryFields, Uplink, UplinkAction, UplinkProblem};
 
-use downlink::DownlinkTemplate;
+use downlink_template::DownlinkTemplate;
 use expression::{BodyProjection, Expression};
 use pattern::TopicPattern;
 

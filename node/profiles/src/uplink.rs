@@ -215,7 +215,7 @@ impl PublishEntry {
                     .or_else(|| publish.variable("status")?.parse().ok())
                     .unwrap_or(200),
                 payload: match (&self.select, json_text(publish.payload)) {
-                    (Some(select), _) => select.value(publish).to_json(),
+                    (Some(select), _) => select.json_value(publish),
                     (None, Some(json)) => json.to_owned(),
                     (None, None) => parse_payload(publish.payload).to_string(),
                 },
@@ -275,8 +275,8 @@ impl PublishEntry {
             let object = object.ok_or_else(|| problem("payload", "the payload is not a JSON object"))?;
             return Ok(object.to_owned());
         };
-        match select.value(publish) {
-            ExprValue::Json(object) if object.is_object() => Ok(object.to_string()),
+        match select.json_value(publish) {
+            object if object.starts_with('{') => Ok(object),
             _ => Err(problem("payload", format!("{} is not a JSON object", select.text))),
         }
     }

@@ -271,6 +271,11 @@ fn aws_shadow_answers_with_token_and_version() {
     let update = r#"{"state":{"reported":{"a":2}},"clientToken":"t\"1","version":6}"#;
     thing.check(&[
         (&shadow("update"), update, r#"reported {"a":2} if=6"#),
+        (
+            &shadow("update"),
+            r#"{"state":{"reported":{"sim":89014103211118510720}}}"#,
+            r#"reported {"sim":89014103211118510720}"#,
+        ),
         ("dt/pump/data", "{}", "telemetry dt/pump/data"),
     ]);
     let (topic, body) = thing.request(&shadow("update"), update, &TwinReply::Updated { twin_version: Some(7) });
