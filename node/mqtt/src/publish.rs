@@ -173,7 +173,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
             self.defer(publish, label);
             return false;
         }
-        let Some((publish, bytes)) = self.admit(publish, may_be_lost) else {
+        // The names of Sparkplug B metrics can be much larger than the payload.
+        let size = self
+            .profile
+            .as_ref()
+            .map_or(publish.payload.len(), |_| telemetry.bytes());
+        let Some((publish, bytes)) = self.admit_sized(publish, size, may_be_lost) else {
             return false;
         };
         let digest = digest(&publish);
@@ -211,8 +216,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
     /// Returns the publish and its reserved bytes if there is capacity. Otherwise it is queued, with all later packets
     /// behind it, unless it has QoS 0 and `may_be_lost`; then it is dropped.
     pub(super) fn admit(&mut self, publish: Box<Publish>, may_be_lost: bool) -> Option<(Box<Publish>, usize)> {
+        let size = publish.payload.len();
+        self.admit_sized(publish, size, may_be_lost)
+    }
+
+    /// Like [`Self::admit`], for a publish whose command holds `size` bytes.
+    fn admit_sized(&mut self, publish: Box<Publish>, size: usize, may_be_lost: bool) -> Option<(Box<Publish>, usize)> {
         let payload = publish.payload.len();
-        let bytes = payload + OVERHEAD_BYTES;
+        let bytes = size + OVERHEAD_BYTES;
         let at_most_once = publish.packet_id.is_none();
         let may_be_lost = may_be_lost && at_most_once;
         let is_over_limit = may_be_lost && self.inflight.len() >= self.shared.limits.qos0_in_flight_max;
