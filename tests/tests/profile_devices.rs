@@ -17,3 +17,13 @@ fn the_thingsboard_sdk_has_telemetry_attributes_and_rpc() {
 fn the_aws_sdk_has_telemetry_and_its_shadow() {
     run_script("HOLDFAST_PYTHON", "profile_aws.py", "sdk");
 }
+
+#[test]
+fn pysparkplug_has_metrics_by_name_commands_and_deaths() {
+    run_script("HOLDFAST_PYTHON_SPARKPLUG", "profile_sparkplug.py", "sdk");
+}
+
+#[test]
+fn sparkplug_aliases_survive_a_failover_the_loss_of_a_node_and_a_restore() {
+    run_script("HOLDFAST_PYTHON_SPARKPLUG", "profile_sparkplug.py", "failover");
+}
