@@ -142,7 +142,8 @@ def plaintext_needs_a_listed_network(cluster: Stamp) -> None:
     token = cluster.run("device", "token", "lamp").strip()
 
     def codes(client: str) -> list[int]:
-        return [login(cluster, *it, client=client) for it in (("plug", "short", ""), ("lamp", key), ("lamp", token))]
+        secrets = [("plug", "short"), ("lamp", key), ("lamp", token)]
+        return [login(cluster, device, secret, client=client) for device, secret in secrets]
 
     assert codes("192.168.1.7") == [REFUSED, REFUSED, ACCEPTED]
     await_refusal(cluster, "192.168.1.7", "listen.plaintext_networks")
