@@ -111,12 +111,14 @@ def dev(node: Stamp, _: Stamp) -> None:
     refused = subprocess.run([*command, "--profile", "generc"], capture_output=True, text=True, check=False)
     assert refused.returncode == 65 and "generic" in refused.stderr, refused
     printed = node.directory.parent / "printed"
-    with printed.open("w") as file, subprocess.Popen([*command, "--profile", "generic"], stdout=file) as process:
+    command += ["--profile", "generic"]
+    with printed.open("w") as file, subprocess.Popen(command, stdout=file, stderr=file) as process:
         try:
             eventually("the node is ready", lambda: "holdfast is ready" in printed.read_text())
             any_client_is_stored_and_printed(node, printed)
         finally:
             process.terminate()
+    assert "in flight at the deadline" not in printed.read_text(), "the printer delays the stop"
 
 
 def any_client_is_stored_and_printed(node: Stamp, printed: Path) -> None:

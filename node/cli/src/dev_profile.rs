@@ -24,26 +24,37 @@ pub fn check(name: &str, is_new_directory: bool) -> Result<(), CliError> {
         .advise("for your own, start with --data DIR, store it with `holdfast profile put FILE`, and start again"))
 }
 
-/// Prints the telemetry that is stored from the time `since` on, until the process exits.
+/// Prints the telemetry that is stored from the time `since` on, until the node is asked to stop.
 pub fn print_telemetry(directory: &ClusterDirectory, profile: &str, since: String, output: OutputMode) {
     let access = ClusterAccess {
         dir: directory.path.clone(),
         ..ClusterAccess::default()
     };
-    let target = ClusterTarget(access, Vec::new());
-    let _ = crate::block_on::<()>(async move {
-        let known = crate::device::client(&target)?.profile(profile).await;
-        if known.is_err_and(|error| error.status() == Some(404)) {
-            output::warning(&format!(
-                "there is no profile {profile:?}, so new devices are refused until `holdfast profile put FILE` stores it"
-            ));
-        }
-        let mut from = since;
-        loop {
-            // It fails while the node stops, or if it has hung. What was stored before is not printed again.
-            let _ = FeedTailArgs::telemetry(from, target.clone()).run(output).await;
-            from = node_base::rfc3339::text(node_base::clock::now());
-            tokio::time::sleep(RETRY_DELAY).await;
+    let printed = crate::block_on(async move {
+        tokio::select! {
+            () = node_base::signals::stop_requested() => Ok(()),
+            result = follow(ClusterTarget(access, Vec::new()), profile, since, output) => result,
         }
     });
+    if let Err(error) = printed {
+        output::warning(&format!("stored messages are not printed: {error}"));
+    }
+}
+
+async fn follow(target: ClusterTarget, profile: &str, mut from: String, output: OutputMode) -> Result<(), CliError> {
+    let known = crate::device::client(&target)?.profile(profile).await;
+    if known.is_err_and(|error| error.status() == Some(404)) {
+        output::warning(&format!(
+            "there is no profile {profile:?}, so new devices are refused until `holdfast profile put FILE` stores it"
+        ));
+    }
+    loop {
+        match FeedTailArgs::print_own(from, target.clone(), output).await {
+            Err(error) if error.exit == Exit::Unavailable => {}
+            result => return result,
+        }
+        // What was stored before is not printed again.
+        from = node_base::rfc3339::text(node_base::clock::now());
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
 }

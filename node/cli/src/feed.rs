@@ -13,6 +13,8 @@ use super::output::{self, OutputMode};
 
 /// Long-poll timeout.
 const WAIT: &str = "10s";
+/// A node waits for open requests before it stops, also for those of its own process.
+const WAIT_IN_NODE: &str = "1s";
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum FeedTopicArg {
@@ -72,7 +74,7 @@ pub struct FeedTailArgs {
 
 pub async fn run(command: FeedCommand, output: OutputMode) -> Result<(), CliError> {
     match command {
-        FeedCommand::Tail(tail) => tail.run(output).await,
+        FeedCommand::Tail(tail) => tail.run(output, WAIT).await,
         FeedCommand::Show { topic, target } => {
             let feed = client(&target)?.get_feed(topic.name()).await?;
             output.print(&feed.raw, || {
@@ -95,17 +97,19 @@ fn row(part: &FeedPartView) -> Vec<String> {
 }
 
 impl FeedTailArgs {
-    pub(crate) fn telemetry(from: String, target: ClusterTarget) -> Self {
-        Self {
+    /// Prints the telemetry of the node that runs in this process.
+    pub(crate) async fn print_own(from: String, target: ClusterTarget, output: OutputMode) -> Result<(), CliError> {
+        let tail = Self {
             topic: FeedTopicArg::Telemetry,
             from,
             shard: None,
             count: None,
             target,
-        }
+        };
+        tail.run(output, WAIT_IN_NODE).await
     }
 
-    pub(crate) async fn run(self, output: OutputMode) -> Result<(), CliError> {
+    async fn run(self, output: OutputMode, wait: &str) -> Result<(), CliError> {
         let client = &client(&self.target)?;
         let topic = self.topic.name();
         let shard_count = client.get_feed(topic).await?.body.parts.len();
@@ -125,7 +129,7 @@ impl FeedTailArgs {
             let params = FeedParams {
                 after: after.map(|after| after.to_string()),
                 from: after.is_none().then(|| from.to_owned()),
-                wait: Some(WAIT.to_owned()),
+                wait: Some(wait.to_owned()),
                 timeout_ms: None,
             };
             async move { (shard, client.read_feed(topic, shard, &params).await) }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use base64::prelude::{Engine as _, BASE64_STANDARD};
 use clap::Args;
 use node_api::events::{EventParams, EventSummary};
 use serde::Deserialize as _;
@@ -153,9 +154,10 @@ impl EventStreamPrinter {
 
 /// Formats an event as one line: time, device, kind, then the fields specific to that kind.
 pub fn format_event(event: &Value) -> String {
-    let Ok(event) = EventSummary::deserialize(event) else {
+    let Ok(mut event) = EventSummary::deserialize(event) else {
         return event.to_string();
     };
+    show_as_text(&mut event);
     let (time, device) = (event.time.as_deref(), event.device.as_deref());
     let head = format!(
         "{:24}  {:20}  {:12}",
@@ -195,9 +197,24 @@ pub fn format_event(event: &Value) -> String {
     line
 }
 
+/// Shows a payload that is decoded from text as that text, instead of in base64.
+fn show_as_text(event: &mut EventSummary) {
+    let encoded = event.body_base64.as_ref().filter(|_| event.decoded.is_some());
+    let text = encoded.and_then(|it| String::from_utf8(BASE64_STANDARD.decode(it).ok()?).ok());
+    if let Some(text) = text.filter(|it| !it.trim_end().contains(char::is_control)) {
+        (event.body, event.body_base64) = (Some(text.trim_end().into()), None);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_text_payload_is_shown_as_text() {
+        let event = serde_json::json!({"kind": "telemetry", "device": "a", "body_base64": "T04=", "decoded": {}});
+        assert!(format_event(&event).ends_with("  body=ON decoded={}"));
+    }
 
     #[test]
     fn text_from_a_device_neither_controls_the_terminal_nor_starts_a_line() {

@@ -145,7 +145,7 @@ mod tests {
             ("my plug/1", "my%20plug%2F1"),
             ("küche", "k%C3%BCche"),
             ("..", "%2E%2E"),
-            ("@group", "%40group"),
+            ("@group-1", "%40group-1"),
         ] {
             assert_eq!(device_id(client_id).as_str(), expected);
         }

@@ -418,14 +418,17 @@ impl AdminApi for FakeBackend {
                     Ok(ApiTokenAdded { token }.into())
                 }
                 // Only definitions that a test has stored can be changed.
-                AnyAdminRequest::ChangeDefinition(change) if self.definitions().get(change.key()).is_some() => {
+                AnyAdminRequest::ChangeDefinition(change)
+                    if self.definitions().get(change.key()).is_some()
+                        || change.key().1 == cluster::catalog::DefinitionKind::Profile =>
+                {
                     let mut all = self.definitions.lock().unwrap();
-                    let before = all.get(change.key()).unwrap().clone();
+                    let before = all.get(change.key()).cloned();
                     let at = all.apply(*change).unwrap();
-                    let definition = all.get(&at).unwrap_or(&before).as_ref().clone();
+                    let definition = all.get(&at).or(before.as_ref()).unwrap().as_ref().clone();
                     Ok(Box::new(DefinitionChanged {
                         definition,
-                        existed: true,
+                        existed: before.is_some(),
                     })
                     .into())
                 }
