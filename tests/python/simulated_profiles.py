@@ -26,7 +26,7 @@ def production(cluster: Stamp, _: Stamp) -> None:
     out = cluster.directory.parent / "run"
     cluster.run("sim", "run", cluster.scratch("profiles.toml", text), "--out", str(out), "--keep-devices")
     audit = json.loads((out / "audit.json").read_text())
-    assert audit["findings"]["acked"] == audit["findings"]["stored"] > 0, audit
+    assert audit["acked"] == audit["stored"] > 0, audit
     for name, (device, stream) in READINGS.items():
         assert cluster.request("GET", f"/api/v1/devices/{name}-1")["profile"] == name
         items = cluster.request("GET", f"/api/v1/devices/{device}/telemetry")["items"]

@@ -24,7 +24,7 @@ const NOW: u64 = 1_800_000_000_000;
 const HOUR_MS: u64 = 3_600_000;
 const CBOR: &[u8] = b"\xa1\x61t\x05";
 const PACK: &[u8] = br#"[{"bn":"a:","n":"t","t":-60,"v":1},{"bn":"b:","n":"t","t":-60,"v":2},{"n":"t","v":3}]"#;
-const LINES: &[u8] = b"m,s=a t=2 1799999999\nm,s=a t=1 1799999990\nm,s=b t=3 1799999999\n";
+const LINES: &[u8] = b"m,s=a t=2\nm,s=a t=1\nm,s=b t=3\n";
 
 /// `decoders` maps names to definitions.
 fn policies(decoders: Value) -> PolicySet {
