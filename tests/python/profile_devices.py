@@ -119,6 +119,7 @@ def zigbee2mqtt(place: Place) -> None:
     bridge.publish(f"{topic}/availability", {"state": "online"}, retain=True)
     bridge.publish(topic, {"temperature": HOT, "linkquality": 120})
     lamp.await_stored("")
+    assert "bridge/devices" not in place.node.run("device", "rejected", device.id)
     lamp.await_alarm()
     lamp.await_connected(True)
     lamp.send_twice("", '{"state":"ON"}', lambda: bridge.received.count((f"{topic}/set", '{"state":"ON"}')))
@@ -176,7 +177,8 @@ def replayed(cloud: Stamp, edge: Stamp) -> None:
     with ThreadPoolExecutor(5) as pool:
         for place in both:
             runs = [pool.submit(it, place) for it in (tasmota, shelly, esphome, zigbee2mqtt, mosquitto_bridge)]
-            assert [error for run in runs if (error := run.exception())] == [], place.node.name
+            if errors := [error for run in runs if (error := run.exception())]:
+                raise BaseExceptionGroup(f"failed on {place.node.name}", errors)
 
 
 if __name__ == "__main__":

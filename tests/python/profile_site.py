@@ -43,7 +43,8 @@ class Registered:
         eventually(f"{self.id} reports {key}", lambda: self.api("GET", "/twin")["reported"].get(key) == value)
 
     def await_connected(self, connected: bool) -> None:
-        eventually(f"{self.id} is connected: {connected}", lambda: self.api("GET")["connected"] == connected)
+        state = "connected" if connected else "disconnected"
+        eventually(f"{self.id} is {state}", lambda: self.api("GET")["connection"]["state"] == state)
 
     def await_alarm(self) -> None:
         eventually(

@@ -78,12 +78,19 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         if oversized.left == 0 {
             if let Some(oversized) = self.oversized.take() {
                 let (publish, reason) = (&oversized.publish, "packet_too_large");
+                let profile = self.profile.as_deref();
+                let is_ignored = profile.is_some_and(|it| it.ignores(&publish.topic, &oversized.payload_start));
                 let message = RejectedMessage {
                     payload_bytes: oversized.payload_bytes as u64,
                     payload_start: oversized.payload_start,
                     ..sample(publish).with_reason(reason, &self.explain(reason))
                 };
-                if self.start_exchange(publish) {
+                if !self.start_exchange(publish) {
+                    return;
+                }
+                if is_ignored {
+                    self.acknowledge_in_order(publish);
+                } else {
                     self.reject(publish, (PublishAckReason::QuotaExceeded, reason), message);
                 }
             }

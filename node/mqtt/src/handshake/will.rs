@@ -17,12 +17,13 @@ impl ConnectAttempt<'_> {
         identity: &ClaimedIdentity,
     ) -> Result<(Option<Will>, ProfileRequest<'_>), ConnectRejection> {
         let will = self.request.will.as_ref();
-        let will = will.filter(|will| !topic::is_bridge_state(&will.topic));
         let mut request = ProfileRequest {
             will,
             will_rejection: None,
             is_applicable: identity.dialect == Dialect::Native,
         };
+        // Only a profile stores the state of a bridge.
+        let will = will.filter(|will| !topic::is_bridge_state(&will.topic));
         match will.map(|will| will_of(identity, will)).transpose() {
             Ok(native) => Ok((native, request)),
             Err(rejection) if request.is_applicable && self.shared.devices.level() >= Level::PROFILES => {

@@ -48,6 +48,12 @@ fn destination(uplink: &Uplink) -> &'static str {
 }
 
 impl ProfileConnection {
+    /// For a publish that is too large to be read, such as the device database of Zigbee2MQTT.
+    pub(crate) fn ignores(&self, topic: &str, payload_start: &[u8]) -> bool {
+        let uplink = self.current.interpret(topic, payload_start, &mut self.bindings.clone());
+        uplink.action == UplinkAction::Ignore
+    }
+
     pub(crate) fn is_method_response(&self, publish: &Publish) -> bool {
         let mut bindings = self.bindings.clone();
         let uplink = self.current.interpret(&publish.topic, &publish.payload, &mut bindings);
