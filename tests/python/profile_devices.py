@@ -60,7 +60,7 @@ def tasmota(place: Place) -> None:
     plug.publish("tele/kitchen/STATE", {"Time": "2026-11-18T12:06:40", "POWER": "ON", "Wifi": {"RSSI": 76}})
     plug.publish("tele/kitchen/SENSOR", reading := {"Time": "2026-11-18T12:06:40", "ENERGY": {"Power": 12}})
     (stored,) = device.await_stored("SENSOR")
-    assert stored["body"] == reading and not stored.get("device_time"), stored
+    assert stored["body"] == reading and "2026-11-18" not in str(stored["device_time"]), stored
     device.await_reported("POWER", "ON")
     plug.lose_power()
     assert "Offline" in str(device.await_stored("LWT", 2)[1])
