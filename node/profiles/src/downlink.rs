@@ -117,6 +117,24 @@ impl Profile {
         Ok(Downlink { topic, payload })
     }
 
+    /// Fails if a message with this name can never be sent to the device itself, whatever topics it uses.
+    pub fn check_message_name(&self, device: &DeviceId, name: Option<&str>) -> Result<(), DownlinkError> {
+        let mut bindings = Bindings::default();
+        for variable in &self.session_variables {
+            bindings.bind(variable, "any", BindingSource::Publish);
+        }
+        let context = DownlinkContext {
+            device,
+            child: None,
+            bindings: &bindings,
+            now: Timestamp(0),
+        };
+        let mut own = vec![("message_id", "any")];
+        own.extend(name.map(|name| ("name", name)));
+        let template = self.template(DownlinkKind::Message, false)?;
+        template.topic(context, &own, true).map(drop)
+    }
+
     /// `rid` must be a decimal number below 2^31, because firmware parses it as an integer. `payload` is JSON.
     pub fn render_method(
         &self,

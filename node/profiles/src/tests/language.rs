@@ -65,6 +65,11 @@ fn name_cannot_change_the_levels_of_a_topic() {
     let profile = Profile::parse(PLUG).unwrap();
     let mut session = TestSession::new(&profile);
     assert!(session.send("", "").contains("needs --name"));
+    let is_sendable = |name| profile.check_message_name(&session.device, name).is_ok();
+    assert_eq!(
+        [Some("POWER"), Some("a/#"), None].map(is_sendable),
+        [true, false, false]
+    );
     session.publish("tele/a/LWT", "");
     for name in ["#", "a+", "a/b", "a\0"] {
         assert!(session.send(name, "").starts_with("Invalid"), "{name}");
