@@ -117,6 +117,10 @@ def run_node(place: Place) -> Plant:
     rows = sql(cloud, query)
     assert [row[0] for row in rows] == [5, 21.3, 21.3, HOT] and round(rows[0][1]) == earlier, rows
 
+    plant.edge.update([psp.Metric(earlier, TEMPERATURE, DataType.FLOAT, value=5, is_historical=True)])
+    node.await_stored("NDATA", 2)
+    assert node.id in [it["device"] for it in cloud.request("GET", "/api/v1/alarms?rule=line")["items"]]
+
     node.send_twice("Offset", "-7", lambda: plant.commands.count(("Offset", ALIASES["Offset"], DataType.INT16, -7)))
     plc.send_twice("Running", "false", lambda: sum(it[0] == "Running" and it[3] is False for it in plant.commands))
     assert "-32768 to 32767" in cloud.run("device", "send", plc.id, "--name", "Offset", "--payload", "1e9", code=None)

@@ -20,6 +20,8 @@ pub struct SenmlReading {
     pub body: Json,
     /// By field.
     pub units: BTreeMap<String, String>,
+    /// The sender has marked the values as not current. Only rules with an event time evaluate them.
+    pub is_historical: bool,
     /// Only in the first component of a time.
     aliases: Option<SenmlAliases>,
 }
@@ -62,6 +64,7 @@ impl SenmlReading {
             component,
             body,
             units: BTreeMap::new(),
+            is_historical: false,
             aliases: (!is_continuation).then(SenmlAliases::default),
         }
     }

@@ -73,6 +73,11 @@ impl<'a> TelemetryInput<'a> {
         }
     }
 
+    /// See [`SenmlReading::is_historical`].
+    pub fn is_historical(&self) -> bool {
+        self.components.first().is_some_and(|reading| reading.is_historical)
+    }
+
     /// Whether its SenML reading has a field at the path below `body`.
     pub fn has_field(&self, steps: &[String]) -> bool {
         let component = component_of(&self.recorded.telemetry);

@@ -68,7 +68,7 @@ pub(super) fn decode(message: &TelemetryMessage) -> Result<DecodedPayload, Paylo
         BirthTable::beside(&message.properties),
     );
     let mut metrics = Vec::from_iter(payload.metrics.iter().map(|it| (it.time.or(payload.time), it)));
-    metrics.sort_by_key(|(time, _)| time.map_or(u64::MAX, |time| time.0));
+    metrics.sort_by_key(|(time, metric)| (time.map_or(u64::MAX, |time| time.0), !metric.is_historical));
     let (mut body, mut readings, mut budget) = (Map::new(), Vec::<SenmlReading>::new(), ValueBudget::default());
     let mut unknown = None;
     for (time, metric) in metrics {
@@ -81,10 +81,16 @@ pub(super) fn decode(message: &TelemetryMessage) -> Result<DecodedPayload, Paylo
         };
         body.insert(name.to_owned(), value.clone());
         // A repeated name starts another reading, so no value is lost.
-        let open = readings.last_mut().filter(|last| last.time == time);
+        let open = readings
+            .last_mut()
+            .filter(|last| last.time == time && last.is_historical == metric.is_historical);
         match open.filter(|last| last.body.get(name).is_none()) {
             Some(last) => last.body[name] = value,
-            None => readings.push(SenmlReading::new(time, None, Json::from_iter([(name, value)]), false)),
+            None => {
+                let mut reading = SenmlReading::new(time, None, Json::from_iter([(name, value)]), false);
+                reading.is_historical = metric.is_historical;
+                readings.push(reading);
+            }
         }
     }
     if let Some(alias) = unknown.filter(|_| readings.is_empty()) {

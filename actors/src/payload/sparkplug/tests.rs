@@ -81,6 +81,7 @@ fn a_death_ends_only_the_birth_with_its_number() {
 fn data_gets_its_names_and_types_from_the_birth_and_keeps_its_times() {
     let (message, is_complete) = stored(&table(&hex(BIRTH)), &hex(DATA));
     let decoded = decode(&message).unwrap();
+    assert!(decoded.readings.iter().map(|it| it.is_historical).eq([true, false]));
     let newest = json!({"Line 1/Temp": 22.5, "Offset": -1, "Motor": {"rpm": -1}, "Batch": null});
     let readings = Vec::from_iter(decoded.readings.into_iter().map(|it| (it.time, it.body)));
     let expected = [

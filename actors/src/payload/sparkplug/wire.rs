@@ -26,6 +26,7 @@ pub(super) struct WireMetric<'a> {
     pub name: Option<&'a str>,
     pub alias: Option<u64>,
     pub time: Option<Timestamp>,
+    pub is_historical: bool,
     /// 0 if only the birth has it.
     pub datatype: u8,
     pub value: WireValue<'a>,
@@ -109,6 +110,7 @@ fn metric<'a>(mut bytes: &'a [u8], budget: &mut ValueBudget, depth: usize) -> Re
             (3, WireField::Varint(ms)) => metric.time = time(ms),
             (4, WireField::Varint(code)) => metric.datatype = datatype(code),
             (1..=4, _) => return Err(invalid("a field of a metric has the wrong type")),
+            (5, WireField::Varint(flag)) => metric.is_historical = flag != 0,
             (7, WireField::Varint(flag)) => is_null = flag != 0,
             (number @ 10..=15, field) => metric.value = scalar(number - 10, field)?,
             (16, WireField::Bytes(bytes)) => metric.value = WireValue::Bytes(bytes),

@@ -26,7 +26,10 @@ impl RuleEvaluator<'_> {
             is_selected(index, rule) && (readings.is_empty() || !rule.reads_fields)
         });
         for reading in &readings {
-            self.evaluate_pack_reading(reading, &|index, rule| is_selected(index, rule) && rule.reads_fields);
+            let is_current = !matches!(reading, RuleInput::Telemetry(input) if input.is_historical());
+            self.evaluate_pack_reading(reading, &|index, rule| {
+                is_selected(index, rule) && rule.reads_fields && (is_current || rule.time.is_some())
+            });
         }
     }
 
