@@ -183,6 +183,7 @@ fn row(view: ProfileView) -> Vec<String> {
 fn test_rows(result: &ProfileTestView) -> Vec<Vec<String>> {
     let entry = match (result.entry, result.line, &result.pattern) {
         (Some(entry), Some(line), Some(pattern)) => format!("{entry}, line {line}: {pattern}"),
+        (_, _, Some(pattern)) => pattern.clone(),
         _ => "none matches".to_owned(),
     };
     let mut rows = vec![vec!["entry".to_owned(), entry]];

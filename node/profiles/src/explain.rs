@@ -3,11 +3,14 @@
 use std::collections::BTreeMap;
 
 use actors::id::DeviceId;
+use actors::payload::sparkplug::SparkplugPayload;
 use actors::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use crate::compile::DESTINATIONS;
-use crate::{Bindings, DownlinkContext, Profile, PublishDestination, TwinReply, UplinkAction};
+use crate::{
+    child_id, Bindings, DownlinkContext, Profile, PublishDestination, SparkplugTopic, TwinReply, UplinkAction,
+};
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Explanation {
@@ -83,6 +86,15 @@ impl Profile {
             UplinkAction::Presence { online } => explanation.online = Some(online),
             UplinkAction::Reject => explanation.to = "reject".to_owned(),
             UplinkAction::TwinGet | UplinkAction::Ignore => {}
+        }
+        if let Some(topic) = SparkplugTopic::parse(topic).filter(|_| self.is_sparkplug()) {
+            let child = topic.device.map(child_id).transpose();
+            explanation.pattern = Some("spBv1.0/{group}/{type}/{node}[/{child}]".to_owned());
+            explanation.stream = Some(topic.message_type.to_owned());
+            explanation.child = child.clone().ok().flatten().map(|child| child.as_str().to_owned());
+            explanation.problem = child
+                .err()
+                .or(SparkplugPayload::parse(payload).err().map(|it| it.to_string()));
         }
         explanation
     }

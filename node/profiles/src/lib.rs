@@ -15,6 +15,7 @@ mod expression;
 mod names;
 mod pattern;
 mod payload_template;
+mod sparkplug;
 mod table;
 #[cfg(test)]
 mod tests;
@@ -28,6 +29,7 @@ pub use built_in::{built_in, BUILT_IN_NAMES};
 pub use downlink::{Downlink, DownlinkContext, DownlinkError, DownlinkKind, PendingReply, TwinReply};
 pub use explain::Explanation;
 pub use names::{child_id, child_name, stream_name};
+pub use sparkplug::{SparkplugKind, SparkplugTopic};
 pub use table::ProfileError;
 pub use uplink::{problem_property, TelemetryFields, Uplink, UplinkAction, UplinkProblem};
 

@@ -3,14 +3,15 @@
 //! A publish that its entry cannot be applied to is stored as telemetry, with the reason in a property.
 
 use actors::device::{check_section_write, SectionWrite, TwinMatch, TwinSection};
-use node_profiles::{problem_property, stream_name, TelemetryFields, TwinReply, Uplink, UplinkAction, UplinkProblem};
+use node_profiles::{
+    problem_property, stream_name, SparkplugTopic, TelemetryFields, TwinReply, Uplink, UplinkAction, UplinkProblem,
+};
 use node_trace::TraceEventKind;
 use rmqtt_codec::types::Publish;
 use rmqtt_codec::v5::PublishAckReason;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::children::ResolvedChild;
-use super::sparkplug::SparkplugTopic;
 use super::{metrics, ProfileConnection, ProfileReply};
 use crate::connection::MqttConnection;
 use crate::methods::read_payload;

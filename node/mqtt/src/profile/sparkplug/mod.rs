@@ -18,16 +18,14 @@ use actors::time::Timestamp;
 use metrics::counter;
 use node_base::clock::now;
 use node_base::observe::mqtt::{SPARKPLUG_FAULTS, SPARKPLUG_REBIRTHS};
-use node_profiles::problem_property;
-use node_profiles::{stream_name, Downlink, TelemetryFields};
+use node_profiles::{problem_property, stream_name, Downlink, SparkplugKind, SparkplugTopic, TelemetryFields};
 use node_trace::TraceEventKind;
 use rmqtt_codec::types::Publish;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 pub(super) use self::node::SparkplugNode;
 use self::node::{NodeMessage, Observation, SparkplugFault};
-pub(super) use self::topic::SparkplugTopic;
-use self::topic::{host_state, MessageKind};
+use self::topic::host_state;
 use super::children::ResolvedChild;
 use super::{MessageRendering, ProfileConnection};
 use crate::child_requests::TargetChild;
@@ -111,7 +109,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
             _ if owner.problem.is_some() => foreign_stream(topic),
             _ => topic.message_type.to_owned(),
         };
-        let is_death = topic.kind == MessageKind::Death && stream == topic.message_type;
+        let is_death = topic.kind == SparkplugKind::Death && stream == topic.message_type;
         let mut message = message_in(&publish);
         mark_message(&mut message, &publish.topic, stream, payload.and_then(|it| it.time));
         message.properties.extend(names);
@@ -129,7 +127,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         self.count_sparkplug(&owner, fault);
         if is_death {
             self.on_death(owner.child.as_ref());
-        } else if topic.kind == MessageKind::Birth || fault == Some(SparkplugFault::NoBirth) {
+        } else if topic.kind == SparkplugKind::Birth || fault == Some(SparkplugFault::NoBirth) {
             self.revisit_messages();
         }
         self.request_rebirth();

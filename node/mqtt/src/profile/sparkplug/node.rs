@@ -9,9 +9,10 @@ use std::time::Instant;
 
 use actors::id::DeviceId;
 use actors::payload::sparkplug::{BirthTable, SparkplugPayload};
+use node_profiles::{SparkplugKind, SparkplugTopic};
 
 use super::rebirth::RebirthRequests;
-use super::topic::{command_topic, MessageKind, SparkplugTopic};
+use super::topic::command_topic;
 
 /// The devices of one node that are tracked. The actors resolve the data of any others.
 const DEVICES_MAX: usize = 10_000;
@@ -100,7 +101,7 @@ impl SparkplugNode {
     pub(super) fn observe(&mut self, message: &NodeMessage<'_>, now: Instant) -> Observation {
         let NodeMessage { topic, payload, .. } = *message;
         let (is_node, is_new) = (topic.device.is_none(), message.digest.is_some());
-        if topic.kind == MessageKind::Birth && is_node && is_new {
+        if topic.kind == SparkplugKind::Birth && is_node && is_new {
             self.begin_life(message);
         }
         let (group, node) = self
@@ -113,7 +114,7 @@ impl SparkplugNode {
                 fault: Some(SparkplugFault::OtherNode),
             };
         }
-        if topic.kind == MessageKind::Death && is_node {
+        if topic.kind == SparkplugKind::Death && is_node {
             let is_current = |(life, death): (&NodeLife, &SparkplugPayload<'_>)| {
                 life.bd_seq.is_none() || life.bd_seq == death.bd_seq()
             };
@@ -126,12 +127,12 @@ impl SparkplugNode {
         let out_of_sequence = self.check_sequence(message);
         let mut observation = Observation::default();
         match (topic.kind, message.sender) {
-            (MessageKind::Data, Some(id)) => observation = self.resolve(id, message),
+            (SparkplugKind::Data, Some(id)) => observation = self.resolve(id, message),
             // An undecodable birth still ends the aliases of the previous one.
-            (MessageKind::Birth, Some(id)) if is_new => {
+            (SparkplugKind::Birth, Some(id)) if is_new => {
                 self.set_sender(id, topic, Some(payload.map(BirthTable::of).unwrap_or_default()))
             }
-            (MessageKind::Death, Some(id)) if is_new => self.remove_sender(id),
+            (SparkplugKind::Death, Some(id)) if is_new => self.remove_sender(id),
             _ => {}
         }
         observation.fault = out_of_sequence.or(observation.fault);
