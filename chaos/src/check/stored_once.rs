@@ -16,7 +16,7 @@ pub fn check_stored_once(evidence: &DrillEvidence) -> InvariantResult {
     evidence.result_from_audit(NAME, DESCRIPTION, &facts, |findings| {
         (
             findings.stored,
-            format!("{} stored messages, matched by ID", findings.stored),
+            format!("{} stored messages, matched by ID or content", findings.stored),
         )
     })
 }
