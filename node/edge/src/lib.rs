@@ -12,6 +12,7 @@ pub mod protocol;
 pub mod remote;
 pub mod trust_protocol;
 mod uplink;
+mod withheld_password;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;

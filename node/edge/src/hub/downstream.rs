@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use actors::device::{DeviceCredentials, DeviceState, IssuedCredentials, KeyOwner, TwinSection};
+use actors::device::{DeviceState, KeyOwner, TwinSection};
 use actors::edge::{DeviceExtras, DeviceSnapshot, UpstreamMessage};
 use actors::id::{DeviceId, DeviceKey, ImageId, TenantId};
 use actors::ports::CallError;
@@ -19,7 +19,7 @@ use futures::{stream, StreamExt};
 use super::EdgeHub;
 use crate::calls::{edge_scope, read_state};
 use crate::protocol::{DeviceFetch, EdgeDefinition, EdgeError, FetchResult, WholeFetch, FETCH_DEVICES_MAX};
-use crate::{Result, DEADLINE};
+use crate::{withheld_password, Result, DEADLINE};
 
 /// The size at which a response is closed, so that a slow uplink transfers it in time.
 const RESPONSE_BYTES: usize = 256 * 1024;
@@ -92,7 +92,7 @@ impl EdgeHub {
         let needs_reported = is_whole && reported_revision != Some(state.reported_revision());
         let mut result = self.snapshot(edge, (fetch, state), needs_reported).await?;
         if let (FetchResult::Device(snapshot, _), false) = (&mut result, is_whole) {
-            withhold_password(snapshot);
+            withheld_password::withhold(snapshot);
         }
         Ok((result, extras.unwrap_or_default()))
     }
@@ -318,13 +318,5 @@ impl EdgeHub {
             )));
         }
         Ok(self.cluster.image_store().read(id, offset, RESPONSE_BYTES).await?)
-    }
-}
-
-/// An edge of an older release cannot decode a password. It admits nobody as this device, and fetches it again.
-fn withhold_password(snapshot: &mut DeviceSnapshot) {
-    if let Some(credentials @ DeviceCredentials::Password(_)) = snapshot.credentials.as_deref_mut() {
-        *credentials = IssuedCredentials::default().into();
-        snapshot.digest = 0;
     }
 }
