@@ -417,7 +417,7 @@ impl AdminApi for FakeBackend {
                     self.change(|access| access.tokens.insert(id, token.clone()));
                     Ok(ApiTokenAdded { token }.into())
                 }
-                // Only definitions that a test has stored can be changed.
+                // Except for profiles, only definitions that a test has stored can be changed.
                 AnyAdminRequest::ChangeDefinition(change)
                     if self.definitions().get(change.key()).is_some()
                         || change.key().1 == cluster::catalog::DefinitionKind::Profile =>
