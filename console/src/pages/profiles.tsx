@@ -1,6 +1,5 @@
 /** The profile list and editor. The editor shows what the text does with a message before it is saved. */
 
-import type { ReactNode } from 'react';
 import { useRef, useState } from 'react';
 
 import type { ApiRequest } from '../api/client';
@@ -183,12 +182,8 @@ function TestResult({ result }: { result: ProfileTest }) {
   return (
     <>
       {problem && <p><Badge tone="warn">stored as telemetry</Badge> {problem}</p>}
-      <PropertyList
-        properties={[
-          ['entry', pattern ? <span key="entry">line {line}: <code>{pattern}</code></span> : 'none matches'],
-          ...fields.map(([name, value]): [string, ReactNode] => [name, <code key={name}>{typeof value === 'string' ? value : JSON.stringify(value)}</code>]),
-        ]}
-      />
+      <p>{pattern ? <>The entry in line {line} matches: <code>{pattern}</code></> : 'No entry matches.'}</p>
+      <PropertyList properties={fields.map(([name, value]) => [name, <code key={name}>{typeof value === 'string' ? value : JSON.stringify(value)}</code>])} />
     </>
   );
 }
