@@ -136,7 +136,7 @@ const SECTIONS: &[(BenchSection, SectionRunner)] = &[
     (BenchSection::Capacity, Launcher(capacity::measure)),
     (BenchSection::Encryption, Launcher(encryption::measure)),
     (BenchSection::Payloads, Launcher(payloads::measure)),
-    (BenchSection::Profiles, Launcher(profiles::measure)),
+    (BenchSection::Profiles, Cluster(profiles::measure)),
     (BenchSection::Edge, Launcher(edge::measure)),
     (BenchSection::Nodes, Launcher(nodes::measure)),
     (BenchSection::Sql, Launcher(sql::measure)),

@@ -1,10 +1,10 @@
 //! Measures the cost of a message through a profile. The same payloads are sent natively and through profiles in turn.
 
-use chaos::harness::{ClusterLauncher, HarnessError, Interrupt};
+use chaos::harness::{HarnessError, Interrupt};
 use chaos::local_cluster::LocalCluster;
 use node_api::devices::DeviceUpdateBody;
 
-use crate::payloads::publisher::{BurstPublisher, ID_PREFIX, NATIVE_TOPIC};
+use crate::payloads::publisher::{BurstPublisher, NATIVE_TOPIC};
 use crate::payloads::readings;
 use crate::report::BenchReport;
 use crate::{bulk, BenchArgs};
@@ -26,13 +26,16 @@ const SETUPS: [ProfileSetup; 5] = [
 
 pub fn measure(
     args: &BenchArgs,
-    launcher: &'static dyn ClusterLauncher,
+    cluster: &LocalCluster,
     report: &mut BenchReport,
     interrupt: &Interrupt,
 ) -> Result<(), HarnessError> {
-    let [json, tasmota, thingsboard, text, esphome] = args.alternate(Some("profiles:"), SETUPS, |setup, _| {
-        let cluster = LocalCluster::up(launcher, args.plan(), interrupt)?;
-        cpu_per_message(args, &cluster, setup, interrupt)
+    let publishers = SETUPS.into_iter().map(|setup| connect(args, cluster, setup, interrupt));
+    let mut publishers = publishers.collect::<Result<Vec<_>, _>>()?;
+    let turns: [usize; SETUPS.len()] = std::array::from_fn(|at| at);
+    let [json, tasmota, thingsboard, text, esphome] = args.alternate(Some("profiles:"), turns, |at, _| {
+        let cost = publishers[at].cpu_per_message(args, cluster, interrupt);
+        cluster.runtime().block_on(cost)
     })?;
     report.add("profiles: server CPU for native JSON", "ms/1k msg", &json);
     report.add("profiles: server CPU for native text", "ms/1k msg", &text);
@@ -47,20 +50,19 @@ pub fn measure(
     Ok(())
 }
 
-/// In microseconds.
-fn cpu_per_message(
+/// Registers and connects the devices of one set-up.
+fn connect(
     args: &BenchArgs,
     cluster: &LocalCluster,
     (profile, topic, format): ProfileSetup,
     interrupt: &Interrupt,
-) -> Result<f64, HarnessError> {
-    bulk::register_with(cluster, ID_PREFIX, args.devices, interrupt, |_| DeviceUpdateBody {
+) -> Result<BurstPublisher, HarnessError> {
+    let prefix = format!("{}-{format}", profile.unwrap_or("native"));
+    bulk::register_with(cluster, &prefix, args.devices, interrupt, |_| DeviceUpdateBody {
         profile: profile.map(|name| Some(name.to_owned())),
         ..DeviceUpdateBody::default()
     })?;
-    cluster.runtime().block_on(async {
-        let payloads = readings::encoded(format);
-        let mut publisher = BurstPublisher::connect(&cluster.mqtt(), args.devices, topic, payloads).await?;
-        publisher.cpu_per_message(args, cluster, interrupt).await
-    })
+    let (endpoints, payloads) = (cluster.mqtt(), readings::encoded(format));
+    let publisher = BurstPublisher::connect(&endpoints, (&prefix, args.devices), topic, payloads);
+    cluster.runtime().block_on(publisher)
 }

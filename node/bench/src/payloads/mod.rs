@@ -96,7 +96,7 @@ async fn cpu_per_message(
     interrupt: &Interrupt,
 ) -> Result<f64, HarnessError> {
     let payloads = readings::encoded(setup.format);
-    let mut publisher = BurstPublisher::connect(&cluster.mqtt(), args.devices, NATIVE_TOPIC, payloads).await?;
+    let mut publisher = BurstPublisher::connect(&cluster.mqtt(), (NAME, args.devices), NATIVE_TOPIC, payloads).await?;
     let defined = define(&cluster.clients()[0], setup).await;
     defined.map_err(|error| HarnessError::new("failed to set up the tenant", error))?;
     publisher.cpu_per_message(args, cluster, interrupt).await

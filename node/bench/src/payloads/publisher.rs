@@ -13,7 +13,6 @@ use tokio::io::AsyncReadExt;
 
 use crate::{workers, BenchArgs};
 
-pub const ID_PREFIX: &str = "bench";
 pub const NATIVE_TOPIC: &str = "devices/{id}/telemetry";
 /// Messages in flight per device.
 const WINDOW: u16 = 16;
@@ -30,13 +29,13 @@ impl BurstPublisher {
     /// Connects the devices that [`crate::bulk::register`] would name. `{id}` in `topic` is replaced by their IDs.
     pub async fn connect(
         endpoints: &[SocketAddr],
-        count: u32,
+        (prefix, count): (&str, u32),
         topic: &str,
         payloads: Vec<Vec<u8>>,
     ) -> Result<Self, HarnessError> {
         let mut devices = Vec::new();
         for (number, endpoint) in (1..=count).zip(endpoints.iter().cycle()) {
-            let id = format!("{ID_PREFIX}-{number}");
+            let id = format!("{prefix}-{number}");
             let options = SimConnectOptions::new(&id, 0);
             let client = within(TIMEOUT, SimMqttClient::open(*endpoint, SimMqttVersion::V311, &options)).await;
             let client = client.map_err(|error| HarnessError::new("failed to connect a device", error))?;
