@@ -63,6 +63,7 @@ fn listen_remote_controls_remote_listeners() {
         read.map(|_| ()).map_err(|e| e.to_string())
     };
     let (mqtts, ws) = ("mqtts = \"0.0.0.0:8883\"", "ws = \"0.0.0.0:8083\"");
+    let lan = "plaintext_networks = [\"192.168.1.0/24\"]";
     for (listen, expected) in [
         (
             mqtts.to_owned(),
@@ -74,6 +75,15 @@ fn listen_remote_controls_remote_listeners() {
             Some("listen.ws: 0.0.0.0:8083 can be reached from other machines"),
         ),
         (format!("{ws}\nremote = \"all\""), None),
+        (format!("{ws}\n{lan}"), None),
+        (
+            format!("kafka = \"0.0.0.0:9092\"\n{lan}"),
+            Some("listen.kafka: 0.0.0.0:9092 can be reached"),
+        ),
+        (
+            lan.replace("24", "33"),
+            Some("listen.plaintext_networks: \"192.168.1.0/33\" is not an IP address"),
+        ),
         (
             "remote = \"some\"".to_owned(),
             Some("listen.remote: \"some\" is unknown"),
