@@ -66,13 +66,23 @@ pub async fn explain_no_telemetry(client: &ApiClient, id: &str, is_filtered: boo
         None => match explain_other_sender(client, id).await {
             Some(explanation) => format!("no telemetry found; {explanation}"),
             None => format!(
-                "no telemetry found, and no rejected messages; the device must publish to devices/{id}/telemetry \
-                 with its id as the client id\nif the node rejects or closes its connection, the output of \
-                 `holdfast dev` shows why, and so does `holdfast device trace {}`",
+                "no telemetry found, and no rejected messages; {}\nif the node rejects or closes its connection, the \
+                 output of `holdfast dev` shows why, and so does `holdfast device trace {}`",
+                expected_topics(client, id).await,
                 quote(id)
             ),
         },
     });
+}
+
+async fn expected_topics(client: &ApiClient, id: &str) -> String {
+    match client.device(id).await.ok().and_then(|device| device.body.profile) {
+        Some(profile) => format!(
+            "its profile may send its messages to the twin or to its children; see `holdfast profile show {}`",
+            quote(&profile)
+        ),
+        None => format!("the device must publish to devices/{id}/telemetry with its id as the client id"),
+    }
 }
 
 /// A client that publishes to a device's topic with another client id does not register that device.
