@@ -1,6 +1,7 @@
 #![allow(clippy::disallowed_methods, clippy::unwrap_used)] // tests run in real time
 //! Tests devices whose topics a profile translates.
 
+use actors::device::{Command, DeviceCredentials, Precondition};
 use cluster::api::{MethodCall, MethodReply};
 use node_mqtt::MqttLimits;
 use rmqtt_codec::types::QoS;
@@ -112,6 +113,41 @@ fn only_a_device_with_a_profile_needs_a_second_command_to_connect() {
         let (_, ack) = Client5::open(&bench, "lamp", |it| it.last_will = will("tele/a/LWT", "")).await;
         assert_eq!(ack.reason_code, ConnectAckReason::TopicNameInvalid);
         assert_eq!(bench.fake.state("lamp").last_generation, 1, "nothing was taken over");
+    });
+}
+
+#[test]
+fn a_client_without_credentials_learns_nothing_about_the_profile() {
+    with_plug(|bench| async move {
+        let protect = Command::SetCredentials {
+            credentials: Some(Box::new(DeviceCredentials::Authority)),
+            condition: Precondition::None,
+        };
+        bench.fake.operate("plug", protect).unwrap();
+        bench.fake.forget_definitions();
+        let before = bench.fake.state("plug");
+        for last_will in [None, will("tele/a/LWT", "")] {
+            let (_, ack) = Client5::open(&bench, "plug", |it| it.last_will = last_will).await;
+            assert_eq!(ack.reason_code, ConnectAckReason::NotAuthorized);
+        }
+        assert_eq!(bench.fake.state("plug"), before);
+    });
+}
+
+#[test]
+fn a_burst_with_qos_0_is_slowed_down_and_not_dropped() {
+    with_plug(|bench| async move {
+        let mut plug = Client5::connected(&bench, "plug").await;
+        let limit = MqttLimits::default().qos0_in_flight_max;
+        bench.fake.hold();
+        for _ in 0..2 * limit {
+            plug.publish(0, "state", "1").await;
+        }
+        eventually("the burst has begun", || bench.fake.held() > 0).await;
+        plug.expect_silence().await;
+        bench.fake.release();
+        plug.publish_accepted("state", "2").await;
+        assert_eq!(bench.fake.rows("plug").len(), 2 * limit + 1);
     });
 }
 
