@@ -19,7 +19,7 @@ pub enum ProfileLookupError {
     #[error("there is no profile {0:?}; `holdfast profile list` shows them")]
     Unknown(String),
     /// Another version has stored it.
-    #[error("failed to read profile {name}: {reason}; replace it with `holdfast profile put`")]
+    #[error("failed to read profile {name}: {reason}; replace it with `holdfast profile put FILE`")]
     Unreadable { name: String, reason: String },
 }
 

@@ -67,7 +67,7 @@ static FIXES: &[RejectionFix] = &[
     fix(&["will_topic"], "the topic of the will is not a telemetry topic of this device",
         "set the will topic to devices/{id}/telemetry/status, or remove the will"),
     fix(&["profile_unknown", "profile_deleted"], "the device's profile does not exist",
-        "create it with `holdfast profile put {target}`, or choose another with `holdfast device update {device}`"),
+        "create it with `holdfast profile put FILE {target}`, or choose another with `holdfast device update --profile NAME {device}`"),
     fix(&["will_invalid"], "the will is not valid telemetry", "shorten its payload and its properties"),
     fix(&["quarantined"], "the stored state of the device is corrupt",
         "use another device id, and see `holdfast status {dir}`"),
