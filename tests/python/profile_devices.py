@@ -172,11 +172,22 @@ topic commands/# in 1
     device.await_stored(f"$SYS/broker/connection/{device.id}/state", 2)
 
 
+def thingsboard(place: Place) -> None:
+    """The SDK does not wait for its SUBACKs, so its first request can arrive together with them."""
+    device, topic = place.register("thingsboard"), "v1/devices/me/rpc"
+    firmware = Replay(place, device, ("lost", ""), "v1/devices/me/attributes")
+    firmware.client.subscribe(f"{topic}/response/+")
+    firmware.publish(f"{topic}/request/1", {"method": "getSessionLimits"})
+    eventually("the limits arrive", lambda: firmware.received)
+
+
 def replayed(cloud: Stamp, edge: Stamp) -> None:
     both = places(cloud, edge)
     with ThreadPoolExecutor(5) as pool:
         for place in both:
-            runs = [pool.submit(it, place) for it in (tasmota, shelly, esphome, zigbee2mqtt, mosquitto_bridge)]
+            runs = [
+                pool.submit(it, place) for it in (tasmota, shelly, esphome, zigbee2mqtt, mosquitto_bridge, thingsboard)
+            ]
             if errors := [error for run in runs if (error := run.exception())]:
                 raise BaseExceptionGroup(f"failed on {place.node.name}", errors)
 

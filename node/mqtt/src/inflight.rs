@@ -37,6 +37,8 @@ pub enum CompletionAction {
     Desired,
     /// Sends a desired patch with its version through a profile whose template also needs the twin.
     MappedDesired(Box<(String, u64)>),
+    /// Sends the reply of a profile's entry that needs no command, with the reason if the request is invalid.
+    MappedReply(Box<(crate::profile::ProfileReply, Option<String>)>),
     /// A publish that, if rejected, is recorded before the response is sent.
     Sampled(Box<(CompletionAction, RejectedMessage)>),
     /// The response to a rejected publish, due once its record is committed.

@@ -303,6 +303,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
                 self.send_mapped_change((&change.0, change.1), &outcome);
                 Ok(())
             }
+            CompletionAction::MappedReply(reply) => {
+                self.send_local_reply(&reply.0, reply.1.as_deref());
+                Ok(())
+            }
             CompletionAction::CombinedAck(combined) => self.send_combined_ack(*combined),
             CompletionAction::Part(part) => {
                 self.part_settled(*part, &outcome);

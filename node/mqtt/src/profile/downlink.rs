@@ -181,7 +181,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         self.send_reply(to, &reply, desired);
     }
 
-    pub(super) fn send_reply(&mut self, to: &ProfileReply, reply: &TwinReply<'_>, desired: Option<u64>) {
+    pub(crate) fn send_local_reply(&mut self, to: &ProfileReply, error: Option<&str>) {
+        let refused = error.map(|reason| TwinReply::Refused { status: 400, reason });
+        self.send_reply(to, &refused.unwrap_or(TwinReply::Done), None);
+    }
+
+    fn send_reply(&mut self, to: &ProfileReply, reply: &TwinReply<'_>, desired: Option<u64>) {
         let Some(pending) = &to.reply else { return };
         let device = to.child.as_ref().unwrap_or(&self.key.device).clone();
         let rendered = self.render(&device, |profile, context| {

@@ -4,7 +4,7 @@
 
 use actors::device::{check_section_write, SectionWrite, TwinMatch, TwinSection};
 use node_profiles::{
-    problem_property, stream_name, SparkplugTopic, TelemetryFields, TwinReply, Uplink, UplinkAction, UplinkProblem,
+    problem_property, stream_name, SparkplugTopic, TelemetryFields, Uplink, UplinkAction, UplinkProblem,
 };
 use node_trace::TraceEventKind;
 use rmqtt_codec::types::Publish;
@@ -14,6 +14,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use super::children::ResolvedChild;
 use super::{metrics, ProfileConnection, ProfileReply};
 use crate::connection::MqttConnection;
+use crate::inflight::{CompletionAction, InFlightOutcome};
 use crate::methods::read_payload;
 use crate::publish::message_in;
 use crate::response::ResponseTo;
@@ -179,15 +180,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
                 return true;
             }
         };
-        if is_done {
-            let reply = match &problem {
-                Some(problem) => TwinReply::Refused {
-                    status: 400,
-                    reason: &problem.detail,
-                },
-                None => TwinReply::Done,
-            };
-            self.send_reply(&to, &reply, None);
+        if is_done && to.reply.is_some() {
+            // In order, because the SUBSCRIBE to its topic may not be committed yet.
+            let after = CompletionAction::MappedReply(Box::new((to, problem.map(|problem| problem.detail))));
+            let outcome = InFlightOutcome::Local(PublishAckReason::Success);
+            self.inflight.push_local(after, outcome, self.now);
         }
         is_done
     }
