@@ -84,7 +84,7 @@ static FIXES: &[RejectionFix] = &[
     fix(&["key-in-the-clear"], "the client logged in without TLS from another machine",
         "connect to {mqtts}, or add its network to listen.plaintext_networks"),
     fix(&["too-many-failures", "too_many_failures"], "too many logins of the device have failed",
-        "correct its password, or set one with `holdfast device update {device} --password-file FILE`"),
+        "correct its password, or set one with `holdfast device update --password-file FILE {device}`"),
     fix(&["certificate-expired", "certificate-not-yet-valid"], "the client certificate is not valid at this time",
         "issue a new certificate, and check the clocks"),
     fix(&["not-proven", "not_authorised"], "the device is disabled or deleted, or its credentials are missing or wrong",

@@ -4,22 +4,11 @@
 //! therefore claim a name that the clients of another one use.
 
 use actors::device::{LoginDigest, LOGIN_BYTES_MAX};
-use actors::id::TenantId;
 use cluster::catalog::{tenants, Tenants};
 
 use super::tenant::{self, ClaimedTenant};
 use super::{azure, Authenticator, ConnectClaim, SecurityMode};
-
-/// A login that may exist. It does not contain the user name, which may be a token.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ClaimedLogin {
-    pub tenant: TenantId,
-    pub digest: LoginDigest,
-    /// Set if the user name is `{login}@{tenant}`.
-    pub tenant_name: Option<String>,
-    /// The user name repeats the client id, as it usually does for a device without a login.
-    pub is_client_id: bool,
-}
+use crate::login::ClaimedLogin;
 
 impl Authenticator {
     /// `None` if the user name cannot be a login, or its tenant accepts no client.

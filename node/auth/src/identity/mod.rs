@@ -17,7 +17,6 @@ pub use auth_failure::{has_expired, AuthFailure};
 pub use authenticator::{Authenticator, Certificate, ClaimedIdentity, ConnectClaim, IdentityRejection, SecurityMode};
 pub use certificate_scope::CertificateScope;
 pub use hub::{EdgeTenant, HubHosts};
-pub use login::ClaimedLogin;
 pub use tenant::RequestedHosts;
 
 /// The MQTT dialect of a connection, determined by its CONNECT.

@@ -28,6 +28,7 @@ use self::hasher::HashQueue;
 use self::limiter::LoginKey;
 pub use self::plaintext::{LoginOrigin, PlaintextNetworks};
 use self::tables::{AttemptKeys, LoginTables};
+pub use self::user_names::ClaimedLogin;
 
 /// A password of this length is assumed to withstand guessing. It stays usable from a network where it has succeeded,
 /// so that a stranger who shares the address, as at a hosted network server, cannot lock the device out.

@@ -3,13 +3,25 @@
 //! Only a name that is new from its network counts, so a device that repeats a mistake does not affect its neighbours,
 //! and a device that has connected before is never refused. Whether a name exists makes no difference.
 
+use actors::device::LoginDigest;
+use actors::id::TenantId;
 use node_base::client_address::ClientAddress;
 use tokio::time::Instant;
 
 use super::limiter::{FailureLimiter, LoginKey};
 use super::recent::RecentMap;
 use super::{network_of, LoginGuard};
-use crate::identity::ClaimedLogin;
+
+/// A login that may exist. It does not contain the user name, which may be a token.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ClaimedLogin {
+    pub tenant: TenantId,
+    pub digest: LoginDigest,
+    /// Set if the user name is `{login}@{tenant}`.
+    pub tenant_name: Option<String>,
+    /// The user name repeats the client id, as it usually does for a device without a login.
+    pub is_client_id: bool,
+}
 
 #[derive(Default)]
 pub(super) struct UserNameTables {
@@ -56,9 +68,6 @@ impl LoginGuard {
 
 #[cfg(test)]
 mod tests {
-    use actors::device::LoginDigest;
-    use actors::id::TenantId;
-
     use super::*;
 
     fn login(name: &str) -> ClaimedLogin {

@@ -5,7 +5,8 @@
 use actors::device::{AuthProof, Command, CommandResponse, DeviceView, LoginProof};
 use actors::id::{DeviceId, DeviceKey};
 use actors::level::Level;
-use node_auth::identity::{AuthFailure, ClaimedLogin};
+use node_auth::identity::AuthFailure;
+use node_auth::login::ClaimedLogin;
 use node_base::observe::metrics::names::ALIAS_LOGINS;
 use node_trace::{DeviceTracer, TraceEventKind};
 
