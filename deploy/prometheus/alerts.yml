@@ -520,11 +520,11 @@ groups:
           runbook: docs/operations.md#holdfastsigninsfailing
 
       - alert: HoldfastLoginsLimited
-        expr: sum by (job, instance) (increase(holdfast_password_logins_total{result=~"limited|busy"}[5m])) > 0
+        expr: sum by (job, instance) (increase(holdfast_password_logins_total{result=~"limited|busy"}[5m])) > 0 or sum by (job, instance) (increase(holdfast_alias_logins_total{result="limited"}[5m])) > 0
         for: 10m
         labels: { severity: ticket }
         annotations:
-          summary: "{{ $labels.instance }} keeps limiting logins with passwords"
+          summary: "{{ $labels.instance }} keeps limiting the logins of devices"
           runbook: docs/operations.md#holdfastloginslimited
 
       - alert: HoldfastProxyHeadersRejected

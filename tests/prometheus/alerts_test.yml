@@ -255,7 +255,7 @@ tests:
         exp_alerts:
           - exp_labels: { severity: ticket, job: holdfast, instance: a }
             exp_annotations:
-              summary: a keeps limiting logins with passwords
+              summary: a keeps limiting the logins of devices
               runbook: docs/operations.md#holdfastloginslimited
 
   - name: Sparkplug B nodes that keep using unknown aliases

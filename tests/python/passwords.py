@@ -33,8 +33,8 @@ LOOKALIKES = [
 ]
 
 
-def start_in_production(cluster: Stamp) -> None:
-    cluster.create(shards=1)
+def start_in_production(cluster: Stamp, shards: int = 1) -> None:
+    cluster.create(shards=shards)
     append(config(cluster), PROXY_SECTION)
     restart(cluster, security_mode="production", devices_auto_register="false")
 

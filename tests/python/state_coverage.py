@@ -46,6 +46,7 @@ CLAIMS = {
     "models": ["Model"],
     "model settings": ["ModelSettings"],
     "standing assignments": ["ModelAssignment"],
+    "topic variables": ["ProfileState"],
     "decoders": ["Decoder"],
     "profiles": ["Profile"],
     "SLOs": ["Slo"],
@@ -63,7 +64,7 @@ CLAIMS = {
 NO_PUBLIC_VIEW = {
     "indexes and counters": ["DueIndex", "VersionFloors", "ManifestChange", "DefinitionsHead", "JobsHead"],
     "an earlier day, or an id that is registered again": ["UsageMidnight", "DeletedActivity"],
-    "open connections": ["GatewayIndex", "GroupSession", "ProfileState"],
+    "open connections": ["GatewayIndex", "GroupSession"],
     "work in progress": [
         *("JobDeviceList", "GroupWindows", "UnfinishedErasure", "Renumbering"),
         *("FailoverBaseline", "DivergenceBaseline"),

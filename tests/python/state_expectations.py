@@ -11,6 +11,7 @@ KNOWN_FAILURES: list[tuple[list[str], str, str]] = []
 EXPORTED = {
     *("devices", "device count", "gateways", "tags and desired"),
     *("credentials", "password", "issued certificates", "modules", "module credentials"),
+    *("assignments", "login name", "profiles"),
 }
 
 # What an operation is not meant to carry, or an erasure to remove.
@@ -23,7 +24,7 @@ BY_DESIGN: dict[str, set[str]] = {
         *("jobs", "job totals", "executions", "configurations", "applied configurations", "cleared alarms"),
         # Continue from the replicated state.
         *("sessions", "rule state", "notifications", "consumer offsets", "change feed", "SLO counts"),
-        *("dead messages", "message outcomes", "rejections", "edge conflicts"),
+        *("dead messages", "message outcomes", "rejections", "edge conflicts", "topic variables"),
     },
 }
 
@@ -46,7 +47,7 @@ REASSIGNED = {
     "rename": RESTORED | RENAMED,
     "offline reshard": RESTORED | RESHARDED,
     "erasure": {"usage": "stored_bytes registered_devices"},
-    "export": {"devices": "created_at etag"},
+    "export": {"devices": "created_at etag", "profiles": "created_at updated_at etag revision"},
     "failback": {
         "*": "created_at updated_at added_at enqueued_at time device_time hf-recovered etag receipt seq index term",
         "queued messages": "expires_at",

@@ -20,6 +20,7 @@ from edge_site import Site
 from paho.mqtt.client import Client
 from paho.mqtt.enums import CallbackAPIVersion
 from polling import eventually
+from raw_clients import RawMqtt, dial
 from secure_cluster import append, config
 from stamp_cluster import Stamp
 
@@ -31,7 +32,10 @@ PUMPS = [f"pump-{number}" for number in range(6)]
 MODULES = [f"{pump}%2Fmodules%2Fagent" for pump in PUMPS]
 KEY = base64.b64encode(b"the key of every pump").decode()
 PASSWORD = "grün"
+TOKEN = "the token of the sensor"
 MODEL = "dtmi:acme:Pump;1"
+# The second topic shows that the variable is lost.
+PROFILE = {"source": '[[publish]]\ntopic = "{base}/up"\nto = "ignore"\n[desired]\ntopic = ["{base}/down", "unbound"]'}
 
 DEFINITIONS: dict[str, object] = {
     "tables/limits": [{"tags.kind": "pump", "max": 80}],
@@ -40,7 +44,7 @@ DEFINITIONS: dict[str, object] = {
     "rules/valve": {"run_at": "edge", "raise": "body.leak", "then": [{"twin": {"desired": {"valve": "closed"}}}]},
     "retention-policies/default": {"rollups": [{"every": "1d"}]},
     "decoders/binary": {"format": "cbor", "where": "stream = 'binary'"},
-    "profiles/plug": {"source": '[[publish]]\ntopic = "tele/{stream...}"\nto = "telemetry"\n'},
+    "profiles/plug": PROFILE,
     "slos/delivery": {"indicator": "delivery", "target": 0.9},
     "dashboards/fleet": {"title": "Fleet", "panels": [{"title": "One", "type": "table", "query": "SELECT 1"}]},
     f"models/{MODEL}": {"@context": "dtmi:dtdl:context;3", "@id": MODEL, "@type": "Interface"},
@@ -120,6 +124,15 @@ class Cluster(Stamp):
         yield client
         client.disconnect()
         client.loop_stop()
+        path = f"devices/{device}"
+        eventually(f"{device} disconnects", lambda: self.api("GET", path)["connection"]["state"] != "connected")
+
+    @contextmanager
+    def log_in(self, device: str, login: str, password: str = "") -> Iterator[RawMqtt | None]:
+        """Connects without a client id. Yields nothing if the login is refused."""
+        with dial(self.file()["nodes"][0]["mqtt"]) as stream:
+            client = RawMqtt(stream)
+            yield None if client.connect("", password, f"{login}@{self.tenant}") else client
         path = f"devices/{device}"
         eventually(f"{device} disconnects", lambda: self.api("GET", path)["connection"]["state"] != "connected")
 
@@ -247,6 +260,7 @@ class Fixture(ExitStack):
         for device in ("gauge", *PUMPS, *MODULES):
             home.register(device)
         home.api("PUT", "devices/socket", {"password": PASSWORD})
+        self.populate_logins(home)
         home.write_twin("shared", {"before": 1})
         home.api("POST", "devices/gauge/telemetry", {"level": 1})
         for pump, module in zip(PUMPS, MODULES, strict=True):
@@ -279,6 +293,15 @@ class Fixture(ExitStack):
         home.await_items(f"jobs/{job['id']}/devices?state=waiting", len(PUMPS[1:]))
         home.api("POST", f"jobs/{job['id']}/pause")
         eventually("the SLO has counted", lambda: home.api("GET", "slos/delivery")["good"] == len(PUMPS))
+
+    def populate_logins(self, home: Cluster) -> None:
+        for pump in PUMPS:
+            home.api("PATCH", f"devices/{pump}", {"login": f"login of {pump}"})
+        home.api("PUT", "devices/sensor", {"login_token": TOKEN})
+        home.api("PUT", "devices/plug", {"profile": "plug", "login": "kitchen", "password": PASSWORD})
+        with home.log_in("plug", "kitchen", PASSWORD) as client:
+            assert client
+            client.publish("kitchen/up")
 
     def populate_pump(self, home: Cluster, pump: str) -> None:
         path = f"devices/{pump}"

@@ -9,7 +9,7 @@ from typing import Any
 from encryption import new_root_key
 from polling import eventually
 from state_expectations import BY_DESIGN, KNOWN_FAILURES, REASSIGNED
-from state_fixture import PUMPS, SHARDS, TENANT, Cluster, Fixture
+from state_fixture import PROFILE, PUMPS, SHARDS, TENANT, Cluster, Fixture
 from state_probes import PROBES
 
 Facts = dict[str, list[Any]]
@@ -111,6 +111,7 @@ def export(fixture: Fixture, home: Cluster) -> None:
     home.command("device", "export", file, "--credentials")
     target = fixture.start("imported")
     target.run("tenant", "create", TENANT)
+    target.api("PUT", "profiles/plug", PROFILE)
     target.command("device", "import", file)
     compare("export", fixture, target, expected)
     target.down()

@@ -1,6 +1,7 @@
 """Reads each kind of state of the fixture through the public interfaces."""
 
 import hashlib
+import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -8,8 +9,8 @@ from typing import Any
 
 from certificates import EstClient
 from polling import eventually
-from raw_clients import RawMqtt, dial
-from state_fixture import EDGE, KEY, MODEL, MODULES, PASSWORD, PUMPS, Cluster, Fixture
+from raw_clients import RawMqtt, dial, string
+from state_fixture import EDGE, KEY, MODEL, MODULES, PASSWORD, PUMPS, TOKEN, Cluster, Fixture
 
 Reader = Callable[[Cluster, Fixture], list[Any]]
 
@@ -128,6 +129,23 @@ def password(cluster: Cluster, _: Fixture) -> list[Any]:
     return [code == 0, cluster.api("GET", path)["credentials"]]
 
 
+def accepted_login(device: str, login: str, password: str = "") -> Reader:
+    def read(cluster: Cluster, _: Fixture) -> list[Any]:
+        with cluster.log_in(device, login, password) as client:
+            return [client is not None]
+
+    return read
+
+
+def topic_variables(cluster: Cluster, _: Fixture) -> list[Any]:
+    """The device has bound `base` in an earlier session."""
+    with cluster.log_in("plug", "kitchen", PASSWORD) as client:
+        assert client
+        client.exchange(0x82, b"\0\1" + string("#") + b"\0")
+        cluster.api("PATCH", "devices/plug/twin/desired", {"at": time.time()})
+        return [b"kitchen/down" in client.stream.recv(4096)]
+
+
 def rule_state(cluster: Cluster, _: Fixture) -> list[Any]:
     """A higher level raises an alarm only if the rule remembers the previous one."""
     cluster.api("POST", "devices/gauge/telemetry", {"level": 2})
@@ -151,6 +169,10 @@ PROBES = {
     "device count": Probe(device_count),
     "credentials": Probe(per_device("/credentials")),
     "password": Probe(password, writes=True),
+    "assignments": Probe(per_device("", "login", "login_type")),
+    "login name": Probe(accepted_login("plug", "kitchen", PASSWORD), writes=True),
+    "login token": Probe(accepted_login("sensor", TOKEN), writes=True),
+    "topic variables": Probe(topic_variables, writes=True),
     "issued certificates": Probe(per_device("/credentials", devices=["meter"])),
     "modules": Probe(per_device("/twin", "desired", devices=MODULES)),
     "module credentials": Probe(per_device("/credentials", devices=MODULES)),

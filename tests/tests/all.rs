@@ -76,6 +76,7 @@ mod fault_unequal_disks;
 mod fault_unhealthy;
 mod fault_unreachable;
 mod identities;
+mod logins;
 mod metering;
 mod operator_archive;
 mod operator_artifacts;

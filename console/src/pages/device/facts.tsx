@@ -114,6 +114,7 @@ export function Connection({ device }: { device: Device }) {
           ...optional('Protocol', connection.protocol && `${connection.protocol.replace('mqtt-', 'MQTT ')} on node ${connection.node ?? '–'}`),
           ...optional('Gateway', deviceLink(connection.via ?? device.gateway)),
           ['Profile', <DeviceProfile key="profile" device={device} />],
+          ...optional('Login', device.login_type === 'token' ? <span className="dim">secret token</span> : device.login),
           ['Credentials', device.credentials],
           ['Stored', plural(storedMessages(device), 'message')],
         ]}

@@ -1,0 +1,173 @@
+"""Login names and tokens, in production mode. Usage: logins.py SCENARIO BINARY DIRECTORY BASE_PORT"""
+
+import json
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+from edge_site import NAME as EDGE
+from edge_site import Site
+from passwords import ACCEPTED, LIMITED, PROXY_SECTION, REFUSED, SECRET, login, refusals, start_in_production, stream
+from polling import eventually
+from raw_clients import RawMqtt, string
+from secure_cluster import append, assert_secrets_are_hidden, files_with, restart
+from stamp_cluster import Stamp, run_scenario
+
+TOKEN = "q7Zk2VwXn9LbT4sYc8Rj"
+OTHER_TOKEN = "Hm3Pd6GfJ1aEu5NoK0iW"
+
+
+def publish(cluster: Stamp, client_id: str, user: str, topic: str, body: object, password: str = "") -> None:
+    with stream(cluster, "mqtt") as connection:
+        client = RawMqtt(connection)
+        assert client.connect(client_id, password, user) == ACCEPTED
+        client.publish(topic, json.dumps(body))
+
+
+def bodies(cluster: Stamp, device: str, tenant: str = "") -> list[Any]:
+    response = cluster.send("GET", f"/api/v1/devices/{device}/telemetry", tenant=tenant)
+    return [it["body"] for it in response.body["items"]] if response.status == 200 else []
+
+
+def has_alias(cluster: Stamp, name: str) -> bool:
+    """Unlike a write, a dry run also reports a stale alias."""
+    body = {"devices": [{"id": "probe", "login": name}], "dry_run": True}
+    return bool(cluster.request("POST", "/api/v1/device-imports", body)["results"][0]["result"] == "failed")
+
+
+def check_client_ids(cluster: Stamp) -> None:
+    client_ids = ["", "random-4f1c", "küche 1/#", "x" * 300, "meter", "plug"]
+    for number, client_id in enumerate(client_ids):
+        publish(cluster, client_id, "kitchen", "reading", number, SECRET)
+        publish(cluster, client_id, TOKEN, "reading", -number)
+        assert login(cluster, client_id, "wrong", "kitchen") == login(cluster, client_id, "wrong", "nobody") == REFUSED
+    assert bodies(cluster, "plug") == [0, 1, 2, 3, 4, 5] and bodies(cluster, "meter") == [0, -1, -2, -3, -4, -5]
+    assert login(cluster, "", "", "kitchen") == REFUSED
+    # MQTT 5 without a client id and without clean start, as a client sends it when it reconnects.
+    with stream(cluster, "mqtt") as connection:
+        connack = RawMqtt(connection).exchange(0x10, b"\0\4MQTT\5\x80\0\0\0" + string("") + string(TOKEN))
+        assert connack[3] == ACCEPTED and b"\x12" + string("meter") in connack, connack
+
+
+def check_tenants(cluster: Stamp) -> None:
+    cluster.run("tenant", "create", "acme")
+    assert login(cluster, "", "", f"{TOKEN}@acme") == login(cluster, "", "", f"{TOKEN}@missing") == REFUSED
+    cluster.request("PUT", "/api/v1/devices/own", {"login_token": TOKEN, "profile": "generic"}, "acme")
+    cluster.request("PUT", "/api/v1/devices/squatter", {"login": f"{TOKEN}@acme"})
+    publish(cluster, "", f"{TOKEN}@acme", "reading", "acme")
+    publish(cluster, "", TOKEN, "reading", "default")
+    assert bodies(cluster, "own", "acme") == ["acme"] and bodies(cluster, "meter")[-1] == "default"
+
+
+def check_uniqueness(cluster: Stamp) -> None:
+    assert "plug already has this login" in cluster.run("device", "create", "second", "--login", "kitchen", code=None)
+    assert cluster.send("GET", "/api/v1/devices/second").status == 404
+    with ThreadPoolExecutor(8) as pool:
+        rivals = pool.map(lambda it: cluster.send("PUT", f"/api/v1/devices/rival-{it}", {"login": "hall"}), range(8))
+        assert sorted(it.status for it in rivals) == [201] + [409] * 7
+    cluster.request("POST", "/api/v1/jobs", {"name": "rivals", "where": "id LIKE 'rival-%'", "do": {"delete": True}})
+    eventually("the job removes the alias", lambda: not has_alias(cluster, "hall"))
+    cluster.run("device", "update", "plug", "--login", "pantry")
+    assert [login(cluster, "", SECRET, it) for it in ("kitchen", "pantry")] == [REFUSED, ACCEPTED]
+    assert not has_alias(cluster, "kitchen")
+    cluster.run("erase", "create", "--device", "plug", "--wait")
+    assert not has_alias(cluster, "pantry")
+
+
+def check_guessing(cluster: Stamp) -> None:
+    def attempt(token: str, client: str = "192.0.2.1") -> int:
+        return login(cluster, "", "", token, client, "mqtts")
+
+    assert login(cluster, "", "", TOKEN, "192.0.2.1") == REFUSED
+    assert attempt(TOKEN) == ACCEPTED
+    assert any(attempt(f"guess-{number}") == LIMITED for number in range(1000))
+    assert attempt(TOKEN) == attempt(TOKEN, "192.0.2.2") == ACCEPTED
+
+
+def check_secrecy(cluster: Stamp) -> None:
+    connected = RawMqtt(stream(cluster, "mqtt"))
+    assert connected.connect("", "", TOKEN) == ACCEPTED
+    cluster.run(
+        "device", "import", cluster.scratch("new.csv", f"id,login_token\nmeter,{OTHER_TOKEN}"), "--if-exists=update"
+    )
+    assert not connected.stream.recv(1)
+    assert [login(cluster, "", "", it) for it in (TOKEN, OTHER_TOKEN)] == [REFUSED, ACCEPTED]
+    cluster.run("device", "disable", "meter")
+    assert login(cluster, OTHER_TOKEN, "", OTHER_TOKEN) == REFUSED
+    eventually("the refusal names the device", lambda: "device meter" in str(refusals(cluster)))
+    assert OTHER_TOKEN not in cluster.run("device", "export", "--credentials")
+    assert_secrets_are_hidden(cluster, OTHER_TOKEN)
+    assert not files_with(OTHER_TOKEN, cluster.directory / "node-1")
+
+
+def names(cluster: Stamp, _: Stamp) -> None:
+    start_in_production(cluster, shards=4)
+    password, token = cluster.scratch("password", SECRET), cluster.scratch("token", f"{TOKEN}\r\n", "utf-16")
+    cluster.run("device", "create", "plug", "--profile=generic", "--login=kitchen", "--password-file", password)
+    cluster.run("device", "create", "meter", "--profile=generic", "--login-token-file", token)
+    for query in ("", "?where=identity%20!%3D%20'module'"):
+        listed = cluster.request("GET", f"/api/v1/devices{query}")["items"]
+        logins = [(it["id"], it["login"], it["login_type"]) for it in listed]
+        assert logins == [("meter", None, "token"), ("plug", "kitchen", "name")], logins
+    for check in (check_client_ids, check_tenants, check_uniqueness, check_guessing, check_secrecy):
+        check(cluster)
+
+
+def edge(cloud: Stamp, spare: Stamp) -> None:
+    start_in_production(cloud, shards=2)
+    cloud.run("tenant", "create", "acme")
+    site = Site(cloud, spare, "acme")
+    site.api("PUT", "devices/taken", {})
+    site.api("PUT", "devices/meter", {"gateway": EDGE, "profile": "generic", "login_token": TOKEN})
+    site.api("PUT", "devices/bridge", {"gateway": EDGE, "profile": "zigbee2mqtt", "login": "z2m", "password": SECRET})
+    eventually("the edge has the devices", lambda: site.has("meter") and site.has("bridge"))
+    assert login(cloud, "", "", f"{TOKEN}@acme") == REFUSED
+
+    site.unplug()
+    append(site.config, PROXY_SECTION)
+    restart(spare)
+    publish(spare, "", f"{TOKEN}@acme", "reading", 1)
+    for number, child in enumerate(("lamp", "taken", "lamp")):
+        publish(spare, "random", "z2m", f"zigbee2mqtt/{child}", {"n": number}, SECRET)
+    site.api("PATCH", "devices/meter", {"login": "z2m-old"})
+    site.api("PATCH", "devices/bridge", {"login": None, "login_token": TOKEN})
+    site.proxy.is_plugged = True
+    eventually("the child reaches upstream", lambda: bodies(cloud, "lamp", "acme") == [{"n": 0}, {"n": 2}])
+    assert site.api("GET", "devices/lamp")["gateway"] == "bridge" and bodies(cloud, "meter", "acme") == [1]
+    # The edge parks what belongs to a device that is not its own.
+    assert site.api("GET", "devices/taken")["gateway"] is None and not bodies(cloud, "taken", "acme")
+    eventually("the records are parked", lambda: site.local()["parked"])
+
+    eventually("the token has moved", lambda: spare.request("GET", "/api/v1/devices/bridge")["login_type"] == "token")
+    assert login(spare, "", SECRET, "z2m") == REFUSED
+    publish(spare, "", TOKEN, "zigbee2mqtt/switch", {"n": 3})
+    eventually("a child of a connected edge arrives", lambda: bodies(cloud, "switch", "acme") == [{"n": 3}])
+    site.api("PATCH", "devices/lamp/twin/tags", {"room": "hall"})
+    eventually("the child is mirrored", lambda: spare.request("GET", "/api/v1/devices/lamp/twin")["tags"])
+    site.api("DELETE", "devices/lamp")
+    eventually("the child is removed", lambda: not site.has("lamp"))
+
+
+def restore(cluster: Stamp, restored: Stamp) -> None:
+    """A restore returns the logins of deleted devices, and leaves no alias of an erased one."""
+    store = cluster.environment["HOLDFAST_BACKUP_URL"] = f"{cluster.directory}-backup"
+    start_in_production(cluster, shards=4)
+    for number in range(4):
+        cluster.request("PUT", f"/api/v1/devices/plug-{number}", {"login": f"name-{number}"})
+    cluster.request("PUT", "/api/v1/devices/meter", {"login_token": TOKEN})
+    source = ["--from", store, "--to", cluster.result("backup", "create")["restorable"]]
+    cluster.run("device", "delete", "meter")
+    assert login(cluster, "", "", TOKEN) == REFUSED
+    cluster.run("backup", "restore", *source, "--device", "meter")
+    assert login(cluster, "", "", TOKEN) == ACCEPTED
+    for number in range(3):
+        cluster.run("device", "delete", f"plug-{number}", "--erase")
+    cluster.down()
+    key = str(cluster.directory / "root_key")
+    restored.run("backup", "restore", *source, "--root-key-file", key, "--nodes=1", f"--base-port={restored.port}")
+    restored.up()
+    assert [has_alias(restored, f"name-{number}") for number in range(4)] == [False, False, False, True]
+
+
+if __name__ == "__main__":
+    run_scenario([names, edge, restore], sys.argv[1:])
