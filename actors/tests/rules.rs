@@ -348,7 +348,7 @@ fn an_active_device_is_small() {
         size_of::<DeviceState>(),
         size_of::<DeviceSession>()
     );
-    assert!(bytes <= 1176, "{bytes} bytes");
+    assert!(bytes <= 1160, "{bytes} bytes");
 }
 
 #[test]
