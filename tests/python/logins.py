@@ -45,7 +45,9 @@ def check_client_ids(cluster: Stamp) -> None:
     assert login(cluster, "", "", "kitchen") == REFUSED
     # MQTT 5 without a client id and without clean start, as a client sends it when it reconnects.
     with stream(cluster, "mqtt") as connection:
-        connack = RawMqtt(connection).exchange(0x10, b"\0\4MQTT\5\x80\0\0\0" + string("") + string(TOKEN))
+        body = b"\0\4MQTT\5\x80\0\0\0" + string("") + string(TOKEN)
+        connection.sendall(bytes([0x10, len(body)]) + body)
+        connack = connection.recv(4096)
         assert connack[3] == ACCEPTED and b"\x12" + string("meter") in connack, connack
 
 
