@@ -492,7 +492,7 @@ impl HttpProblem {
             Refusal::IdReserved { .. } => Self::new(ProblemKind::BadDeviceId, format!("{text}; nothing was created")),
             Refusal::ProfileInvalid { .. } => Self::new(ProblemKind::InvalidBody, text),
             Refusal::LoginTaken { .. } => Self::new(
-                ProblemKind::Conflict,
+                ProblemKind::ClusterConflict,
                 format!("{text}; choose another login, or remove it from that device"),
             )
             .with("code", "login-taken")

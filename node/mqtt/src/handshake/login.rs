@@ -45,7 +45,7 @@ impl ConnectAttempt<'_> {
             let limited = ConnectDenial::new(login.tenant, TooManyFailures, AuthFailure::TooManyFailures);
             return Err(if login.is_client_id { first } else { limited });
         }
-        let has_password = self.request.password.as_ref().is_some_and(|it| !it.is_empty());
+        let has_password = self.has_password();
         let is_checked = |id: &DeviceId| {
             has_password
                 && first.is_password_checked()
@@ -100,6 +100,10 @@ impl ConnectAttempt<'_> {
         }))
     }
 
+    fn has_password(&self) -> bool {
+        self.request.password.as_ref().is_some_and(|it| !it.is_empty())
+    }
+
     fn may_send_secrets(&self) -> bool {
         let networks = self.shared.authenticator.logins.plaintext();
         networks.allows_secrets(self.origin())
@@ -149,7 +153,7 @@ impl ConnectAttempt<'_> {
             Err(denial) => denial,
             opened => return opened,
         };
-        let has_only_user_name = request.password.is_none() && self.stream.certificates().is_empty();
+        let has_only_user_name = !self.has_password() && self.stream.certificates().is_empty();
         if denial.detail == Some(AuthFailure::InvalidCredentials) && has_only_user_name && !self.may_send_secrets() {
             denial.detail = Some(AuthFailure::PlaintextKey);
         }
