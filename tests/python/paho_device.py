@@ -250,7 +250,7 @@ def reasons():
     assert Device("banned", mqtt.MQTTv311).connect().value == 0x87  # paho's translation of 5
     assert telemetry("banned") == []
     device = Device("reasons", mqtt.MQTTv5).connected()
-    assert device.granted.MaximumQoS == 1 and device.granted.RetainAvailable == 0
+    assert not hasattr(device.granted, "MaximumQoS") and device.granted.RetainAvailable == 0
     for topic, code in (
         ("devices/other/telemetry", 0x87),
         ("devices/reasons/nowhere", 0x90),
