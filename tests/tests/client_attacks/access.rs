@@ -83,8 +83,11 @@ fn auth_failures_are_uniform_and_cause_no_lockout() {
     for password in [&of_disabled[..], &right, "", "guess"] {
         assert_eq!(try_connect("oracle-2", password), wrong, "disabled, {password:?}");
     }
-    for number in 0..200 {
-        assert_eq!(try_connect("oracle-1", &format!("guess-{number}")), wrong);
+    // Guesses are limited as for a device with a password, whatever the device's status and credentials are.
+    for id in ["oracle-1", "oracle-2"] {
+        let code_of = |number| try_connect(id, &format!("guess-{number}")).map(|(_, body)| body[1]);
+        let codes: std::collections::BTreeSet<_> = (0..200).map(code_of).collect();
+        assert_eq!(Vec::from_iter(codes), [Some(0x87), Some(0x9f)], "{id}");
     }
     assert!(
         is_accepted(&try_connect("oracle-1", &right)),

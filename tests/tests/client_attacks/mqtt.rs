@@ -104,7 +104,7 @@ fn invalid_names_are_rejected() {
     for topic in [
         &b"devices/names/telemetry/\xed\xa0\x80"[..],
         b"devices/names/telemetry/\x01",
-        b"devices/names/telemetry/\xef\xbb\xbf",
+        b"devices/names/telemetry/\xef\xbf\xbf",
     ] {
         let mut raw = fixture.connected(5, "names");
         raw.send(&publish(5, topic, 1, false, b"1"));
