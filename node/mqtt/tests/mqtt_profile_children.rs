@@ -4,7 +4,6 @@
 use actors::device::{Command, Precondition, RegistrationStatus};
 use node_mqtt::MqttLimits;
 use rmqtt_codec::types::QoS;
-use rmqtt_codec::v5::PublishAckReason;
 
 use crate::mqtt_support::profiles::{put_profile, register_with_profile, send_named, stored};
 use crate::mqtt_support::{
@@ -84,15 +83,15 @@ fn an_existing_device_is_never_taken_over() {
             ("z/lamp/availability", "offline"),
             ("z/lamp/availability", "online"),
         ] {
-            hub.publish(1, topic, body).await;
-            assert_eq!(
-                hub.puback().await.reason_code,
-                PublishAckReason::NotAuthorized,
-                "{body}"
-            );
+            hub.publish_accepted(topic, body).await;
         }
         assert_eq!(bench.fake.state("lamp"), before);
-        assert!(bench.fake.state("hub").rejections.is_some());
+        let kept = [
+            "z/lamp 1 !",
+            "z/lamp/availability offline !",
+            "z/lamp/availability online !",
+        ];
+        assert_eq!(stored(&bench, "hub"), kept);
         lamp.expect_silence().await;
     });
 }

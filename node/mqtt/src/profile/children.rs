@@ -38,7 +38,7 @@ pub(crate) enum ResolvedChild {
     Child(DeviceId),
     /// The name is that of the connected device.
     Own,
-    /// The child does not exist and cannot be registered, for this reason.
+    /// The child cannot be registered, or its ID belongs to another device, for this reason.
     Unregistered(String),
 }
 
@@ -123,7 +123,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
             return Some((publish, ResolvedChild::Unregistered(reason.clone())));
         }
         let registers = profile.current.registers_children();
-        let (needs_owner, timeout) = (profile.current.is_sparkplug(), self.shared.limits.commit_timeout);
+        let timeout = self.shared.limits.commit_timeout;
         if !self.ensure_capacity_for(&Some(child.clone()), 0) {
             match self.children {
                 // All channels are busy, and the first that becomes idle is evicted.
@@ -145,7 +145,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         };
         self.hold_for(publish, async move {
             let mut result = devices.register_child(&gateway, &child, by).await;
-            if needs_owner && result.is_ok() {
+            if result.is_ok() {
                 let checked = tokio::time::timeout(timeout, check_owner(&*devices, &gateway, &child)).await;
                 result = checked.unwrap_or(Err(CallError::Unknown));
             }
@@ -241,11 +241,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         match take_result(&mut tasks.call) {
             Some(ChildCallResult::Registration(child, Err(CallError::Refused(Refusal::NotGateway { .. }))))
                 if gets_other_id(&child) => {}
-            // The child's session checks that it belongs to this gateway device.
-            Some(ChildCallResult::Registration(
-                child,
-                Ok(()) | Err(CallError::Refused(Refusal::NotGateway { .. })),
-            )) => {
+            Some(ChildCallResult::Registration(child, Ok(()))) => {
                 self.children().add_channel(&child);
             }
             Some(ChildCallResult::Registration(child, Err(CallError::Refused(refusal)))) => {
