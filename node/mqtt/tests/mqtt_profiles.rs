@@ -145,6 +145,7 @@ fn a_burst_with_qos_0_is_slowed_down_and_not_dropped() {
         }
         eventually("the burst has begun", || bench.fake.held() > 0).await;
         plug.expect_silence().await;
+        assert!(bench.fake.held() < 64, "the burst fits a device actor's mailbox");
         bench.fake.release();
         plug.publish_accepted("state", "2").await;
         assert_eq!(bench.fake.rows("plug").len(), 2 * limit + 1);
