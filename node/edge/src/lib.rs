@@ -12,7 +12,7 @@ pub mod protocol;
 pub mod remote;
 pub mod trust_protocol;
 mod uplink;
-mod withheld_password;
+mod withheld_device;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;

@@ -19,7 +19,7 @@ use futures::{stream, StreamExt};
 use super::EdgeHub;
 use crate::calls::{edge_scope, read_state};
 use crate::protocol::{DeviceFetch, EdgeDefinition, EdgeError, FetchResult, WholeFetch, FETCH_DEVICES_MAX};
-use crate::{withheld_password, Result, DEADLINE};
+use crate::{withheld_device, Result, DEADLINE};
 
 /// The size at which a response is closed, so that a slow uplink transfers it in time.
 const RESPONSE_BYTES: usize = 256 * 1024;
@@ -90,9 +90,10 @@ impl EdgeHub {
         }
         let extras = Some(DeviceExtras::of(&state)).filter(|_| state.is_in_scope(&key.device, &edge.device));
         let needs_reported = is_whole && reported_revision != Some(state.reported_revision());
+        let has_assignment = state.assignment().is_some();
         let mut result = self.snapshot(edge, (fetch, state), needs_reported).await?;
         if let (FetchResult::Device(snapshot, _), false) = (&mut result, is_whole) {
-            withheld_password::withhold(snapshot);
+            withheld_device::withhold(snapshot, has_assignment);
         }
         Ok((result, extras.unwrap_or_default()))
     }

@@ -20,7 +20,7 @@ use super::whole::{awaited_report, ReportWaits};
 use super::{local_key, EdgeUplink, RoutineCheck, SyncWork};
 use crate::calls::{call_for_state, read_state};
 use crate::protocol::{EdgeError, EdgeRequest, FetchResult, FETCH_DEVICES_MAX};
-use crate::{withheld_password, Result, DEADLINE};
+use crate::{withheld_device, Result, DEADLINE};
 
 /// How often devices are checked whose twin waits for an upload.
 const PROPOSAL_INTERVAL: Duration = Duration::from_millis(200);
@@ -359,10 +359,12 @@ impl EdgeUplink {
         (mut sync, whole): (DeviceSync, Option<(DeviceExtras, Option<u64>)>),
         images: &[(ImageId, u64)],
     ) -> Result<(u64, Option<u64>)> {
-        if whole.is_none() && withheld_password::is_withheld(&sync.snapshot) {
-            self.finish_upgrade("store a password").await;
+        if whole.is_none() && withheld_device::is_withheld(&sync.snapshot) {
+            self.finish_upgrade("store a password, profile or login").await;
             if self.mirrors_whole_devices() {
-                return Err(EdgeError::Unavailable("its password must be fetched again".to_owned()));
+                return Err(EdgeError::Unavailable(
+                    "its credentials must be fetched again".to_owned(),
+                ));
             }
         }
         let key = local_key(id);
