@@ -50,6 +50,13 @@ run({
     const [sent] = await Promise.all([page.waitForRequest((it) => it.method() === 'POST'), click(page, 'Send')]);
     assert.deepEqual(sent.postDataJSON(), { payload_base64: 'T04=', properties: { 'hf-name': 'POWER' }, ttl_secs: 86_400 });
 
+    // Plain values of different streams do not replace each other.
+    const values = { temperature: '21.5', relay: 'ON', door: 'OFF' };
+    const batch = Object.entries(values).map(([stream, text]) => ({ stream, body_base64: Buffer.from(text).toString('base64'), properties: { 'hf-topic': stream } }));
+    await api('POST', 'devices/plug-1/telemetry/batch', batch);
+    await go(page, 'devices/plug-1', 'plug-1');
+    for (const text of Object.values(values)) await page.locator('.readings').getByText(text, { exact: true }).waitFor();
+
     await go(page, 'profiles/plug', 'plug');
     await click(page, 'Delete');
     await page.getByText('1 device can no longer connect').waitFor();

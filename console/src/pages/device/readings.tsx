@@ -42,7 +42,8 @@ export function LatestReadings({ device, from, alarms }: { device: Device; from:
   const { id, telemetry } = device;
   const numbers = useDeviceCharts({ devices: [id], aggregate: 'last', points: 0 }, { from, to: '' }, POLL_MS, from === '-24h' ? POLL_MS : undefined);
   const { body, problem } = usePoll(id, loadLatest, POLL_MS);
-  const states = latestStates(body?.items ?? []);
+  const messages = body?.items ?? [];
+  const states = [...latestStates(messages.filter((message) => !isNamedByStream(message))), ...streamStates(messages.filter(isNamedByStream))];
   const measured = numbers.body?.charts.flatMap((chart) => asSent(ofChart(chart), states)).map((reading) => ({ ...reading, value: reading.value && asBoolean(reading, states) })) ?? [];
   const others = numbers.isLoading ? [] : states.filter(({ path }) => !measured.some((reading) => reading.path === path));
   const toneOf = alarmTones(alarms, numbers.body?.charts ?? []);
@@ -84,6 +85,18 @@ function asSent(readings: Reading[], states: Reading[]): Reading[] {
 
 /** A chart counts booleans as 0 and 1. */
 const asBoolean = ({ path, value }: Reading, states: Reading[]) => (/^(true|false)$/.test(stateOf(path, states)?.value ?? '') ? ({ 0: 'false', 1: 'true' }[value ?? ''] ?? value) : value);
+
+/** Every plain payload is the field `value`, so only its stream says what it measures. */
+const isNamedByStream = ({ format, stream }: Telemetry) => format === 'text' && !!stream;
+
+/** The text or boolean value in the newest message of each stream. */
+function streamStates(messages: Telemetry[]): Reading[] {
+  const newest = new Map(messages.map((message) => [message.stream, message]));
+  return [...newest.values()].flatMap(({ stream, decoded, device_time, enqueued_at }) => {
+    const [value, title] = [isObject(decoded) ? decoded.value : undefined, `value (${stream})`];
+    return typeof value === 'string' || typeof value === 'boolean' ? [{ path: `body.${title}`, title, value: String(value), at: device_time ?? enqueued_at }] : [];
+  });
+}
 
 /** The newest text and boolean values of each path and SenML sensor, such as an operating mode. */
 function latestStates(messages: Telemetry[]): Reading[] {
