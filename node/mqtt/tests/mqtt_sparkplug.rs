@@ -1,7 +1,8 @@
 #![allow(clippy::disallowed_methods, clippy::unwrap_used)] // tests run in real time
 //! Tests the sequences, births, deaths and commands of Sparkplug B nodes.
 
-use actors::device::{CloudToDeviceMessage, Command, DeliveryOutcome, TelemetryMessage};
+use actors::device::{CloudToDeviceMessage, Command, DeliveryOutcome, ProfileCommand, TelemetryMessage};
+use actors::id::DeviceId;
 use actors::payload::sparkplug::CONTENT_TYPE;
 use actors::payload::PayloadFormat;
 use actors::time::Timestamp;
@@ -234,6 +235,19 @@ fn two_nodes_may_have_devices_of_the_same_name() {
             send_named(&bench, child, (id, "1"));
             assert_eq!(node.command().await, format!(r#"spBv1.0/g/DCMD/n/plc {{"{id}":1}}"#));
         }
+    });
+}
+
+#[test]
+fn a_device_keeps_the_id_with_its_node_although_its_name_is_free() {
+    with_node(|bench| async move {
+        let gateway = DeviceId::parse("node").unwrap();
+        let register = Command::from(ProfileCommand::RegisterChild { gateway });
+        bench.fake.operate("node.plc", register).unwrap();
+        let mut node = Node::connect(&bench, "node", 0).await;
+        node.send("NBIRTH/n", payload(0, &[])).await;
+        node.send("DBIRTH/n/plc", payload(1, &[("t", 1, 0)])).await;
+        assert_eq!(until_stored(&bench, "node.plc", 1).await, [r#"DBIRTH {"t":0}"#]);
     });
 }
 

@@ -20,6 +20,7 @@ use rmqtt_codec::types::Publish;
 use rmqtt_codec::v5::PublishAckReason;
 use tokio::io::{AsyncRead, AsyncWrite};
 
+use super::sparkplug::qualified;
 use crate::connection::MqttConnection;
 use crate::inflight::{CompletionAction, InFlightOutcome};
 use crate::port::{call_device, DevicePort};
@@ -100,6 +101,17 @@ async fn check_owner(devices: &dyn DevicePort, gateway: &DeviceKey, child: &Devi
     }
 }
 
+/// Fails with `NotGateway` if `gateway` has the child `preferred`, so that a Sparkplug B device keeps that ID.
+async fn check_no_child(devices: &dyn DevicePort, gateway: &DeviceKey, preferred: &DeviceId) -> Result<(), CallError> {
+    match check_owner(devices, gateway, preferred).await {
+        Ok(()) => Err(CallError::Refused(Refusal::NotGateway {
+            gateway: gateway.device.clone(),
+        })),
+        Err(CallError::Refused(_)) => Ok(()),
+        Err(error) => Err(error),
+    }
+}
+
 fn is_transient<T>(result: &Result<T, CallError>) -> bool {
     !matches!(result, Ok(_) | Err(CallError::Refused(_)))
 }
@@ -123,6 +135,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
             return Some((publish, ResolvedChild::Unregistered(reason.clone())));
         }
         let registers = profile.current.registers_children();
+        let preferred = qualified(&self.key.device, &child).filter(|_| profile.current.is_sparkplug());
         let timeout = self.shared.limits.commit_timeout;
         if !self.ensure_capacity_for(&Some(child.clone()), 0) {
             match self.children {
@@ -144,7 +157,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
             ..AuditOrigin::default()
         };
         self.hold_for(publish, async move {
-            let mut result = devices.register_child(&gateway, &child, by).await;
+            let mut result = Ok(());
+            if let Some(preferred) = &preferred {
+                let checked = tokio::time::timeout(timeout, check_no_child(&*devices, &gateway, preferred)).await;
+                result = checked.unwrap_or(Err(CallError::Unknown));
+            }
+            if result.is_ok() {
+                result = devices.register_child(&gateway, &child, by).await;
+            }
             if result.is_ok() {
                 let checked = tokio::time::timeout(timeout, check_owner(&*devices, &gateway, &child)).await;
                 result = checked.unwrap_or(Err(CallError::Unknown));

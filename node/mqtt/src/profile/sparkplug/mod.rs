@@ -23,7 +23,7 @@ use node_trace::TraceEventKind;
 use rmqtt_codec::types::Publish;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-pub(super) use self::node::SparkplugNode;
+pub(super) use self::node::{qualified, SparkplugNode};
 use self::node::{NodeMessage, Observation, SparkplugFault};
 use self::topic::host_state;
 use super::children::ResolvedChild;

@@ -252,7 +252,7 @@ impl Drop for SparkplugNode {
 }
 
 /// `None` if the ID would be too long, or is qualified already.
-fn qualified(node: &DeviceId, id: &DeviceId) -> Option<DeviceId> {
+pub(in crate::profile) fn qualified(node: &DeviceId, id: &DeviceId) -> Option<DeviceId> {
     let prefix = format!("{node}.");
     DeviceId::parse(&format!("{prefix}{id}"))
         .ok()
