@@ -72,6 +72,11 @@ fn put_value(metric_type: MetricType, value: &[u8], out: &mut Vec<u8>) -> Option
                 ElementType::Float => put_fixed(12, WireType::ThirtyTwoBit, &bits.to_le_bytes()[..4], out),
                 ElementType::Double => put_fixed(13, WireType::SixtyFourBit, &bits.to_le_bytes(), out),
                 ElementType::Boolean => put_varint(14, bits, out),
+                // Eclipse Tahu for JavaScript reads only the long field. Other libraries keep the last field.
+                ElementType::Unsigned(4) => {
+                    put_varint(11, bits, out);
+                    put_varint(10, bits, out);
+                }
                 _ if element.size() == 8 => put_varint(11, bits, out),
                 _ => put_varint(10, bits, out),
             }
@@ -99,7 +104,7 @@ fn pack(element: ElementType, values: &[Json]) -> Option<Vec<u8>> {
     Some(bytes)
 }
 
-/// A negative integer has only the bits of its own size, which every library reads correctly.
+/// A negative integer has only the bits of its own size, because pysparkplug rejects an extended sign.
 fn bits_of(element: ElementType, value: &Json) -> Option<u64> {
     let text = value
         .as_str()

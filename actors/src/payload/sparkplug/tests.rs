@@ -189,6 +189,13 @@ fn a_command_has_the_type_of_the_birth() {
 }
 
 #[test]
+fn an_unsigned_32_bit_command_has_both_integer_fields() {
+    let table = table(&payload([("m".to_owned(), 5, 7, 0)]));
+    let command = table.encode_command(Some("m"), b"9", AT).unwrap();
+    assert!(command.ends_with(&[0x58, 9, 0x50, 9]), "{command:?}");
+}
+
+#[test]
 fn only_control_metrics_need_no_declaration() {
     let encode = |name, value: &[u8]| BirthTable::default().encode_command(name, value, AT);
     let rebirth = encode(Some(REBIRTH_METRIC), b"true").unwrap();
