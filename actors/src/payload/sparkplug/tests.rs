@@ -137,6 +137,14 @@ fn other_payloads_are_errors() {
 }
 
 #[test]
+fn a_compressed_payload_is_an_error() {
+    let mut envelope = payload([("algorithm".to_owned(), 0, 12, 0)]);
+    put_bytes(4, b"SPBV1.0_COMPRESSED", &mut envelope);
+    let error = SparkplugPayload::parse(&envelope).unwrap_err().to_string();
+    assert!(error.contains("is compressed"), "{error}");
+}
+
+#[test]
 fn a_command_has_the_type_of_the_birth() {
     let check = |datatype, value: &str| -> Result<Json, String> {
         let table = table(&payload([("m".to_owned(), 5, datatype, 0)]));

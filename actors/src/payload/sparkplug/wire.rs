@@ -9,6 +9,8 @@ use crate::time::Timestamp;
 pub(super) const NAME_BYTES_MAX: usize = 512;
 /// September 2001 to 2100. Other times come from a clock that was not set.
 const PLAUSIBLE_EPOCH_MS: std::ops::Range<u64> = 1_000_000_000_000..4_102_444_800_000;
+/// Marks an envelope whose body is the real payload.
+const COMPRESSED_UUID: &[u8] = b"SPBV1.0_COMPRESSED";
 
 type Result<T, E = PayloadError> = std::result::Result<T, E>;
 
@@ -74,6 +76,9 @@ impl<'a> SparkplugPayload<'a> {
                 (1, WireField::Varint(ms)) => payload.time = time(ms),
                 (2, WireField::Bytes(bytes)) => payload.metrics.push(metric(bytes, &mut budget, 1)?),
                 (3, WireField::Varint(seq)) => payload.seq = Some(seq),
+                (4, WireField::Bytes(uuid)) if uuid == COMPRESSED_UUID => {
+                    return Err(invalid("the payload is compressed; turn off compression on the node"));
+                }
                 (4 | 5, WireField::Bytes(_)) => {}
                 (1..=5, _) => return Err(invalid("a field has the wrong type")),
                 _ => continue,
