@@ -86,6 +86,19 @@ def check_guessing(cluster: Stamp) -> None:
     assert attempt(TOKEN) == attempt(TOKEN, "192.0.2.2") == ACCEPTED
 
 
+def check_only_guesses_count(cluster: Stamp) -> None:
+    tokens = [f"right-token-{number}" for number in range(100)]
+    cluster.run("tenant", "create", "full", "--max-connections=1")
+    devices = [{"id": f"meter-{number}", "login_token": token} for number, token in enumerate(tokens)]
+    cluster.request("POST", "/api/v1/device-imports", {"devices": devices}, "full")
+    limited = 'holdfast_alias_logins_total{result="limited"}'
+    before = cluster.metric(limited)
+    with stream(cluster, "mqtt") as connection:
+        assert RawMqtt(connection).connect("", "", f"{tokens[0]}@full") == ACCEPTED
+        codes = [login(cluster, "", "", f"{token}@full", "192.0.2.3", "mqtts") for token in tokens[1:]]
+    assert codes.count(ACCEPTED) < 10 and cluster.metric(limited) == before, codes
+
+
 def check_secrecy(cluster: Stamp) -> None:
     connected = RawMqtt(stream(cluster, "mqtt"))
     assert connected.connect("", "", TOKEN) == ACCEPTED
@@ -111,7 +124,8 @@ def names(cluster: Stamp, _: Stamp) -> None:
         listed = cluster.request("GET", f"/api/v1/devices{query}")["items"]
         logins = [(it["id"], it["login"], it["login_type"]) for it in listed]
         assert logins == [("meter", None, "token"), ("plug", "kitchen", "name")], logins
-    for check in (check_client_ids, check_tenants, check_uniqueness, check_guessing, check_secrecy):
+    checks = (check_client_ids, check_tenants, check_uniqueness, check_guessing, check_only_guesses_count)
+    for check in (*checks, check_secrecy):
         check(cluster)
 
 

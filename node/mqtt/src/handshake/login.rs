@@ -63,7 +63,11 @@ impl ConnectAttempt<'_> {
             },
             None => None,
         };
-        guard.record_login(self.peer, &login, true);
+        // A busy node or an exhausted quota says nothing about the client, and must not lock out its neighbours.
+        let is_wrong = second
+            .as_ref()
+            .is_none_or(|it| matches!(it.entry, NotAuthorised | TooManyFailures));
+        guard.record_login(self.peer, &login, is_wrong);
         if second.is_some() || !login.is_client_id {
             count("refused");
         }
