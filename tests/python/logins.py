@@ -110,6 +110,9 @@ def check_secrecy(cluster: Stamp) -> None:
     cluster.run("device", "disable", "meter")
     assert login(cluster, OTHER_TOKEN, "", OTHER_TOKEN) == REFUSED
     eventually("the refusal names the device", lambda: "device meter" in str(refusals(cluster)))
+    # In the wrong tenant, no device is found, and the client id is all that the record can name.
+    assert login(cluster, OTHER_TOKEN, "", f"{OTHER_TOKEN}@acme") == REFUSED
+    eventually("the refusal is audited", lambda: f"device {OTHER_TOKEN[:6]}..." in str(refusals(cluster, "acme")))
     assert OTHER_TOKEN not in cluster.run("device", "export", "--credentials")
     assert_secrets_are_hidden(cluster, OTHER_TOKEN)
     assert not files_with(OTHER_TOKEN, cluster.directory / "node-1")

@@ -51,7 +51,7 @@ pub(super) struct ConnectDenial {
     pub(super) password: PasswordStage,
     /// Set if the device does not exist or is disabled. Only the audit log reveals it.
     pub(super) device_status: Option<&'static str>,
-    /// The request to record instead of the client's, if a login has led to a device.
+    /// The request to record instead, if a login has led to a device or the client id may be a token.
     pub(super) as_device: Option<Box<MqttConnectRequest>>,
 }
 
@@ -87,13 +87,13 @@ impl From<ConnectRejection> for ConnectDenial {
 impl ConnectAttempt<'_> {
     /// Counts and audits a failed authentication once, however many attempts it took.
     pub(super) async fn open(&self) -> ConnectOutcome {
-        self.check_request()?;
+        self.check_request().map_err(|entry| self.conceal_token(entry.into()))?;
         let denial = match self.open_device().await {
             Err(denial) => denial,
             opened => return opened,
         };
         let opened = Box::pin(self.reconsider(denial)).await;
-        opened.map_err(|denial| self.record(self.count_failure(denial)))
+        opened.map_err(|denial| self.record(self.conceal_token(self.count_failure(denial))))
     }
 
     /// Tries the client id, and then the user name as a login.

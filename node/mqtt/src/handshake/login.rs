@@ -2,7 +2,7 @@
 //!
 //! A client that fails gets the same answer whether or not its login exists.
 
-use actors::device::{AuthProof, Command, CommandResponse, DeviceView, LoginProof};
+use actors::device::{AuthProof, Command, CommandResponse, DeviceView, LoginProof, LOGIN_BYTES_MAX};
 use actors::id::{DeviceId, DeviceKey};
 use actors::level::Level;
 use node_auth::identity::AuthFailure;
@@ -14,6 +14,11 @@ use super::attempt::{ConnectAttempt, ConnectDenial, ConnectOutcome};
 use super::open_session::open_until;
 use crate::connect::MqttConnectRequest;
 use crate::reasons::ConnectRejection;
+
+/// The length of ThingsBoard's tokens. Shorter client ids are recorded in full.
+const POSSIBLE_TOKEN_BYTES_MIN: usize = 20;
+/// The part of a possible token that is recorded.
+const POSSIBLE_TOKEN_SHOWN_CHARS: usize = 6;
 
 impl ConnectAttempt<'_> {
     /// Continues an attempt that was denied under its client id.
@@ -102,6 +107,28 @@ impl ConnectAttempt<'_> {
             is_protected: self.may_send_secrets(),
             proof,
         }))
+    }
+
+    /// Shortens the client id in the records of a denial if it may be a token, which some clients send in both fields.
+    pub(super) fn conceal_token(&self, mut denial: ConnectDenial) -> ConnectDenial {
+        let id: &str = &self.request.client_id;
+        let is_device =
+            denial.detail == Some(AuthFailure::InvalidCredentials) && denial.device_status != Some("not-registered");
+        let may_be_token = denial.as_device.is_none()
+            && !is_device
+            && (POSSIBLE_TOKEN_BYTES_MIN..=LOGIN_BYTES_MAX).contains(&id.len())
+            && !self.has_password()
+            && self.stream.certificates().is_empty();
+        let suffix = self.request.username.as_deref().and_then(|name| name.strip_prefix(id));
+        if let Some(suffix) = suffix.filter(|it| may_be_token && (it.is_empty() || it.starts_with('@'))) {
+            let start: String = id.chars().take(POSSIBLE_TOKEN_SHOWN_CHARS).collect();
+            denial.as_device = Some(Box::new(MqttConnectRequest {
+                client_id: format!("{start}...").into(),
+                username: Some(format!("{start}...{suffix}").into()),
+                ..self.request.clone()
+            }));
+        }
+        denial
     }
 
     fn has_password(&self) -> bool {
