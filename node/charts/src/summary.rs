@@ -10,6 +10,8 @@ use crate::scan::{RowKey, ScanRow, StoredPath, ValueStats};
 use crate::{counted, omission, time_text};
 
 const EXTREMES: usize = 5;
+/// The births and the data messages of Sparkplug B report the same metrics, so they are one source.
+const SPARKPLUG_STREAMS: [&str; 4] = ["NBIRTH", "NDATA", "DBIRTH", "DDATA"];
 
 pub struct FieldSummary<'a> {
     pub path: &'a [String],
@@ -99,9 +101,10 @@ impl<'a> FieldSummary<'a> {
     /// Names the sensor and the stream of a row. Empty if it has neither.
     pub fn source_of(&self, key: &RowKey) -> String {
         let is_in_path = self.path.len() > 1 && self.path[0] == key.component;
+        let is_sparkplug = SPARKPLUG_STREAMS.contains(&key.stream.as_str());
         let names = [
             if is_in_path { "" } else { key.component.as_str() },
-            key.stream.as_str(),
+            if is_sparkplug { "" } else { key.stream.as_str() },
         ];
         Vec::from_iter(names.into_iter().filter(|name| !name.is_empty())).join(", ")
     }

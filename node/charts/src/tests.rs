@@ -106,6 +106,16 @@ fn a_component_is_never_mixed_into_the_field_of_the_same_name() {
 }
 
 #[test]
+fn a_sparkplug_metric_has_one_line_for_its_birth_and_its_data() {
+    let of = |stream: &str, t: i64| MessageRow {
+        stream: stream.to_owned(),
+        ..row("a", t, &json!({ "t": t }))
+    };
+    let list = charts(json!({ "devices": ["a"] }), &[of("DBIRTH", 1), of("DDATA", 3)]);
+    assert_eq!(values(&list), "t/=2");
+}
+
+#[test]
 fn text_counts_if_it_is_a_number_and_is_reported_otherwise() {
     let rows = [json!(1), json!(" 3 "), json!("n/a"), json!("NaN")].map(|t| row("a", 1, &json!({ "t": t, "s": "on" })));
     let list = charts(json!({}), &rows);
