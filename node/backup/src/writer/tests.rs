@@ -258,12 +258,17 @@ async fn store_outage_loses_no_data() {
     let before = backed_up(&mock_cluster, &store.blob_store()).await;
     store.set_unreachable(true);
     for round in 0..5 {
+        let taken = writer.shared.lock().spool.bytes();
         write_all(&mock_cluster, &format!("round {round}"));
         // The Raft log is purged without waiting for the backup.
-        let taken = writer.shared.lock().spool.bytes();
         eventually("the entries in the spool", async || {
+            // An object with only watermarks also grows the spool.
+            let is_collected = mock_cluster.shards().into_iter().all(|shard| {
+                let end = mock_cluster.rows(shard).len() as u64;
+                writer.shared.lock().shards[&shard].position.index == end
+            });
             let state = writer.state();
-            if state.spool_bytes > taken && state.failure.is_some() {
+            if is_collected && state.spool_bytes > taken && state.failure.is_some() {
                 Ok(())
             } else {
                 Err(format!("{state:?}"))
