@@ -23,6 +23,9 @@ use node_mqtt::{GatewayConfig, GatewayTls, MqttLimits, Registry};
 
 use super::{files, ServeError};
 
+/// A rejected client holds its slot until it has closed the connection, so its own retry may need another.
+const BUSY_REJECTIONS_MIN: usize = 16;
+
 /// Components that the MQTT listener shares with the rest of the node.
 pub struct ListenerDependencies<'a> {
     pub tls: Option<&'a Arc<ServerTls>>,
@@ -46,7 +49,7 @@ pub fn gateway_config(
 ) -> GatewayConfig {
     let limits = &config.limits;
     let connections_max = files::budget(config).mqtt;
-    let rejecting_max = MqttLimits::default().busy_rejections_max.min(connections_max / 8 + 1);
+    let rejecting_max = (connections_max / 8).clamp(BUSY_REJECTIONS_MIN, MqttLimits::default().busy_rejections_max);
     GatewayConfig {
         listen: Some(config.listen.mqtt),
         listen_ws: config.listen.ws,
