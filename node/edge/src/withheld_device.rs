@@ -1,6 +1,6 @@
 //! An edge below [`actors::level::Level::PROFILES`] cannot store a password, a profile or a login. Upstream sends it an
-//! incomplete snapshot with revoked credentials instead, so that it admits nobody as that device. Without the profile,
-//! it would acknowledge the device's messages and discard them.
+//! incomplete snapshot with revoked credentials instead, so that it admits no client as that device. Without the
+//! profile, it would acknowledge the device's messages and discard them.
 
 use actors::device::{DeviceCredentials, IssuedCredentials};
 use actors::edge::DeviceSnapshot;

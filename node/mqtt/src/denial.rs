@@ -68,7 +68,7 @@ impl RefusedConnect<'_> {
     }
 }
 
-/// Records a CONNECT that the node had to refuse, whichever client sent it. A whole fleet shares one counted record,
+/// Records a CONNECT that the node had to refuse regardless of the client. A whole fleet shares one counted record,
 /// so that an outage does not displace the records of clients that are at fault.
 pub(super) fn record_unserved_connect(shared: &GatewayContext, tenant: TenantId, reason: &'static str) {
     let by = AuditOrigin {

@@ -1,4 +1,4 @@
-//! A QoS 2 publish is stored once, whatever is retried and on whichever connection.
+//! A QoS 2 publish is stored once, through retries and on any connection.
 
 use super::*;
 use crate::device::{
