@@ -39,7 +39,8 @@ const SHRINK_CAPACITY_MIN: usize = 1024;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HostLimits {
-    /// Maximum messages queued for one device, in its mailbox or while it waits for a restart. Default 64; 1..=1024.
+    /// Maximum messages queued for one device, in its mailbox or while it waits for a restart. Default 512; 1..=1024.
+    /// A connection submits all its commands at once, so this must exceed the number that it may have in flight.
     pub mailbox_max: usize,
     /// Maximum unanswered commands in the host. Default 8192; 1..=1,000,000.
     pub queue_max: usize,
@@ -53,7 +54,7 @@ pub struct HostLimits {
 impl Default for HostLimits {
     fn default() -> Self {
         Self {
-            mailbox_max: 64,
+            mailbox_max: 512,
             queue_max: 8192,
             active_max: 100_000,
             passivate_after_ms: 60_000,

@@ -583,11 +583,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         // MQTT 5 clients know the window. 3.1.1 has none, so those clients are made to wait.
         let window = usize::from(limits.receive_maximum);
         let fits_window = self.inflight.unacknowledged() < window;
-        // A profile's QoS 0 publishes are never dropped. If they overflowed the device actor's mailbox, the retries
-        // would store only one per commit.
-        let fits_mailbox = self.profile.is_none() || self.inflight.len() < window + window / 2;
         fits_window
-            && fits_mailbox
             && !self.client_disconnected
             && !self.is_throttled()
             && !self.input.is_blocked()

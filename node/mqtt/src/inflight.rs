@@ -191,6 +191,9 @@ pub struct InFlightQueue {
     overloaded: bool,
     /// After a go-back, only one command is sent until it succeeds, so that a full window is not resent needlessly.
     probing: bool,
+    /// Only this many entries from the front are submitted. After an overload, it is half of the entries before the
+    /// rejected one, or each resend would overflow the same queue again. Each success adds one.
+    window: u16,
     stale_check: Option<StaleLeaderCheck>,
     /// Number of the last entry that was ever submitted.
     sent: u64,
@@ -212,6 +215,7 @@ impl InFlightQueue {
             next_pause: pause.min,
             overloaded: false,
             probing: false,
+            window: u16::MAX,
             stale_check: None,
             sent: 0,
         }
@@ -306,6 +310,13 @@ impl InFlightQueue {
             .count()
     }
 
+    /// The admitted QoS 0 publishes that have no outcome yet.
+    pub fn unconfirmed_qos0(&self) -> usize {
+        let is_pending = |entry: &&InFlightEntry| !matches!(entry.state, InFlightState::Done(_));
+        let is_qos0 = |entry: &&InFlightEntry| entry.bytes > 0 && entry.after.publish_id().is_none();
+        self.entries.iter().filter(is_pending).filter(is_qos0).count()
+    }
+
     /// Records how long the newest entry waited for capacity.
     pub fn set_held(&mut self, held: Duration) {
         if let Some(entry) = self.entries.back_mut() {
@@ -337,8 +348,8 @@ impl InFlightQueue {
         {
             return None;
         }
-        while let Some(entry) = self.entries.get_mut(self.cursor) {
-            let number = self.first + self.cursor as u64;
+        while self.cursor < self.entries.len().min(usize::from(self.window)) {
+            let (entry, number) = (&mut self.entries[self.cursor], self.first + self.cursor as u64);
             self.cursor += 1;
             if !matches!(entry.state, InFlightState::Waiting) {
                 continue;
@@ -377,6 +388,7 @@ impl InFlightQueue {
         let error = match result {
             Ok(_) => {
                 self.probing = false;
+                self.window = self.window.saturating_add(1);
                 self.entries[offset].state = InFlightState::Done(InFlightOutcome::Device(result));
                 return Ok(());
             }
@@ -437,6 +449,9 @@ impl InFlightQueue {
     fn go_back(&mut self, from: usize, error: &CallError, now: Instant) {
         super::metrics::resend(reasons::retry_label(error));
         self.overloaded = matches!(error, CallError::Overloaded { .. });
+        if self.overloaded {
+            self.window = u16::try_from(from / 2).unwrap_or(u16::MAX).max(1);
+        }
         self.attempt = self.attempt.wrapping_add(1);
         self.probing = true;
         for (offset, entry) in self.entries.iter_mut().enumerate() {

@@ -145,7 +145,8 @@ fn a_burst_with_qos_0_is_slowed_down_and_not_dropped() {
         }
         eventually("the burst has begun", || bench.fake.held() > 0).await;
         plug.expect_silence().await;
-        assert!(bench.fake.held() < 64, "the burst fits a device actor's mailbox");
+        let mailbox_max = actors::shell::HostLimits::default().mailbox_max;
+        assert!(MqttLimits::default().in_flight_max < mailbox_max, "every burst fits");
         bench.fake.release();
         plug.publish_accepted("state", "2").await;
         assert_eq!(bench.fake.rows("plug").len(), 2 * limit + 1);

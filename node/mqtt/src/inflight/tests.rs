@@ -175,6 +175,35 @@ proptest! {
     }
 }
 
+/// The leader's queue rejects the excess at once, before the commands that it has accepted are answered.
+#[test]
+fn a_burst_that_overflows_a_queue_is_not_resent_for_each_command() {
+    const BURST: usize = 256;
+    for capacity in [8, 64, 200] {
+        let mut now = Instant::now();
+        let (mut inflight, mut model) = (InFlightQueue::new(1, PAUSE), OrdinalNetworkModel::default());
+        (0..BURST).for_each(|_| write(&mut inflight, now));
+        let mut overflows = 0;
+        for _ in 0..2 * BURST {
+            now += PAUSE.max;
+            let sent: Vec<_> = std::iter::from_fn(|| inflight.due(now)).collect();
+            let (accepted, excess) = sent.split_at(capacity.min(sent.len()));
+            overflows += usize::from(!excess.is_empty());
+            for due in excess {
+                let full = Err(CallError::Overloaded { what: "test".into() });
+                inflight.on_response(due.number, due.attempt, full, now).unwrap();
+            }
+            for due in accepted {
+                let result = model.arrive(due);
+                inflight.on_response(due.number, due.attempt, result, now).unwrap();
+            }
+            while inflight.pop_finished().is_some() {}
+        }
+        assert!(inflight.is_empty() && model.stored.len() == BURST, "{capacity}");
+        assert!(overflows <= 2 * BURST / capacity, "{capacity}: {overflows}");
+    }
+}
+
 /// A stale session closes the connection, regardless of the command that detects it.
 #[test]
 fn stale_session_ends() {
