@@ -668,6 +668,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         metrics::ended(end.label());
         self.count_abandoned();
         self.count_backlog();
+        self.discard_input();
+        metrics::publishes_unprocessed(self.withheld.as_ref().map_or(0, |it| it.qos0_publishes()));
+        metrics::publishes_unconfirmed(self.inflight.unconfirmed_qos0());
         if trace::rejections::is_rejection(&end) {
             self.report_rejection(RejectedOperation::Session, end.label(), "");
         }
@@ -720,6 +723,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
             shared.pacer.teardown_turn().await;
         }
         session.end(cause);
-        socket.close_gracefully(linger).await;
+        metrics::publishes_unprocessed(socket.close_gracefully(linger).await);
     }
 }

@@ -12,6 +12,7 @@ use rmqtt_codec::types::Publish;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::connection::MqttConnection;
+use super::metrics;
 use super::proto::ClientPacket;
 use super::publish::digest;
 use super::reasons::DisconnectCause;
@@ -138,6 +139,11 @@ impl InputQueue {
         self.packets.iter().any(is_same)
     }
 
+    fn qos0_publishes(&self) -> usize {
+        let is_qos0 = |it: &&QueuedPacket| matches!(&it.packet, ClientPacket::Publish(it) if it.packet_id.is_none());
+        self.packets.iter().filter(is_qos0).count()
+    }
+
     /// Discards all packets. Returns the client's DISCONNECT if it was among them.
     fn clear(&mut self) -> Option<ClientPacket> {
         let packets = std::mem::take(&mut self.packets);
@@ -200,10 +206,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         Some(disconnected_at + self.shared.limits.commit_timeout)
     }
 
-    /// Discards everything that was received and is not yet processed.
-    pub(super) fn discard_input(&mut self) {
-        self.socket.input.clear();
-        self.input.clear();
+    /// Discards everything that was received and is not yet processed, and counts the QoS 0 publishes, which no client
+    /// resends. Returns the client's DISCONNECT if it was queued.
+    pub(super) fn discard_input(&mut self) -> Option<ClientPacket> {
+        let oversized = usize::from(self.abandon_oversized());
+        metrics::publishes_unprocessed(oversized + self.socket.discard_input() + self.input.qos0_publishes());
+        self.input.clear()
     }
 
     /// Discards the queue once its deadline has passed.
@@ -212,8 +220,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
             return Ok(());
         }
         self.count_stalled();
-        self.socket.input.clear();
-        match self.input.clear() {
+        match self.discard_input() {
             Some(disconnect) => self.process_packet(disconnect),
             None => {
                 self.ending.get_or_insert(DisconnectCause::Lost);

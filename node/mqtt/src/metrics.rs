@@ -113,6 +113,22 @@ pub(super) fn publish_dropped(reason: &'static str) {
     counter!(PUBLISHES_DROPPED, "reason" => reason).increment(1);
 }
 
+/// QoS 0 publishes that were received but not processed when their connection ended.
+pub(super) fn publishes_unprocessed(count: usize) {
+    publishes_lost("connection_closed", count);
+}
+
+/// QoS 0 publishes that were in flight when their connection ended. Some may have been stored.
+pub(super) fn publishes_unconfirmed(count: usize) {
+    publishes_lost("unconfirmed", count);
+}
+
+fn publishes_lost(reason: &'static str, count: usize) {
+    if count > 0 {
+        counter!(PUBLISHES_DROPPED, "reason" => reason).increment(count as u64);
+    }
+}
+
 pub(super) fn answered(after: Duration) {
     PER_MESSAGE.ack_seconds.record(after.as_secs_f64());
 }

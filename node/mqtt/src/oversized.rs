@@ -63,6 +63,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         Ok(true)
     }
 
+    /// Leaves the rest of such a packet to [`super::socket::Socket::discard_input`]. Returns whether it has QoS 0.
+    pub(super) fn abandon_oversized(&mut self) -> bool {
+        let Some(oversized) = self.oversized.take() else {
+            return false;
+        };
+        self.socket.undiscarded = oversized.left;
+        oversized.publish.packet_id.is_none()
+    }
+
     /// Discards the received bytes of such a packet, and rejects it once all have arrived.
     pub(super) fn drop_oversized(&mut self) {
         let Some(oversized) = &mut self.oversized else {

@@ -13,6 +13,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::trace::SocketTraceState;
 
+/// The first byte of a PUBLISH with QoS 0, without the RETAIN flag.
+const QOS0_PUBLISH: u8 = 0x30;
 /// Buffer size of one read.
 const READ_BYTES: usize = 16 * 1024;
 /// Maximum input to discard after shutdown; equal to the largest possible packet.
@@ -24,6 +26,8 @@ pub struct Socket<S> {
     pub output: BytesMut,
     /// No more input will arrive: the peer closed the connection, or it failed.
     pub ended: bool,
+    /// The bytes of a discarded packet that have not arrived yet.
+    pub undiscarded: usize,
     pub trace: SocketTraceState,
 }
 
@@ -50,6 +54,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Socket<S> {
             input: BytesMut::new(),
             output: BytesMut::new(),
             ended: false,
+            undiscarded: 0,
             trace: SocketTraceState::default(),
         }
     }
@@ -114,9 +119,33 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Socket<S> {
         front(&self.input)
     }
 
+    /// Discards the packets in the input. Returns the number of QoS 0 publishes among them.
+    pub fn discard_input(&mut self) -> usize {
+        let mut publishes = 0;
+        loop {
+            let available = self.undiscarded.min(self.input.len());
+            self.input.advance(available);
+            self.undiscarded -= available;
+            self.undiscarded = match self.front() {
+                PacketFrame::Partial => return publishes,
+                PacketFrame::Malformed => usize::MAX,
+                PacketFrame::Packet {
+                    first,
+                    header,
+                    remaining,
+                    ..
+                } => {
+                    publishes += usize::from(first & !1 == QOS0_PUBLISH);
+                    header + remaining as usize
+                }
+            };
+        }
+    }
+
     /// Flushes, shuts down the write side, and discards input for up to `linger` until the peer closes. This avoids a
-    /// TCP reset, after which some SDKs never reconnect.
-    pub async fn close_gracefully(mut self, linger: Duration) {
+    /// TCP reset, after which some SDKs never reconnect. Returns the number of discarded QoS 0 publishes.
+    pub async fn close_gracefully(mut self, linger: Duration) -> usize {
+        let mut publishes = self.discard_input();
         let shutdown = async {
             if poll_fn(|cx| self.poll_flush(cx)).await.is_err() {
                 return;
@@ -131,13 +160,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Socket<S> {
             self.ended = false;
             let mut unread = 0;
             while !self.ended && unread < UNREAD_BYTES_MAX {
-                self.input.clear();
                 unread += poll_fn(|cx| self.poll_fill(cx)).await;
+                publishes += self.discard_input();
             }
         };
         // The timeout covers a peer that does not read or never stops sending.
         let _ = tokio::time::timeout(linger, shutdown).await;
-        self.release_input_buffer();
+        publishes
     }
 }
 
@@ -162,5 +191,24 @@ pub fn front(input: &[u8]) -> PacketFrame {
         PacketFrame::Malformed
     } else {
         PacketFrame::Partial
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn discarded_publishes_are_counted_however_the_input_is_split() {
+        // QoS 0, a ping, QoS 1 with a payload that resembles QoS 0, and QoS 0 with RETAIN.
+        let input = b"\x30\x03\0\x01a\xc0\0\x32\x07\0\x01a\0\x01\x30\0\x31\x03\0\x01a";
+        for length in 1..=input.len() {
+            let mut socket = Socket::new(tokio::io::empty());
+            let counts = input.chunks(length).map(|chunk| {
+                socket.input.extend_from_slice(chunk);
+                socket.discard_input()
+            });
+            assert_eq!(counts.sum::<usize>(), 2, "{length}");
+        }
     }
 }

@@ -112,7 +112,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
                     || self.children.as_ref().is_some_and(|children| children.has_ready())
             }
             Poll::Ready(Err(_)) => {
-                // The write failed, but packets already received are still processed.
+                // Commands in flight still finish. Queued packets must expire, or the connection would never end.
+                self.on_client_disconnected();
                 self.socket.ended = true;
                 self.client_disconnected = true;
                 self.ending.get_or_insert(DisconnectCause::Lost);

@@ -60,6 +60,8 @@ impl WithheldLane {
         if !self.has_overflowed {
             self.bytes += bytes;
             self.publishes.push_back((publish, bytes));
+        } else if publish.packet_id.is_none() {
+            metrics::publish_dropped(LABEL);
         }
     }
 
@@ -72,6 +74,11 @@ impl WithheldLane {
 impl WithheldPublishes {
     pub(super) fn bytes(&self) -> usize {
         self.lanes.values().map(|lane| lane.bytes).sum()
+    }
+
+    pub(super) fn qos0_publishes(&self) -> usize {
+        let publishes = self.lanes.values().flat_map(|lane| &lane.publishes);
+        publishes.filter(|(publish, _)| publish.packet_id.is_none()).count()
     }
 }
 

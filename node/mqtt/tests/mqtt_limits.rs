@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::mqtt_support::recorder::{has_metric, metrics};
+use crate::mqtt_support::recorder::{has_metric, metric_value, metrics};
 use crate::mqtt_support::{eventually, publish5, subscribe5, with_gateway, Client3, Client5, RawConnection};
 use node_mqtt::MqttLimits;
 use rmqtt_codec::types::QoS;
@@ -71,6 +71,30 @@ fn qos0_is_dropped_under_load() {
         assert_eq!(lamp.puback().await.reason_code, v5::PublishAckReason::Success);
         assert_eq!(bench.fake.bodies("lamp"), ["zero", "zero", "zero", "zero", "one"]);
         assert!(has_metric("publishes_dropped_total{reason=\"overload\"}"));
+    });
+}
+
+/// Tests share the recorder, so the counts are lower bounds.
+#[test]
+fn qos0_that_a_closing_connection_loses_is_counted() {
+    let dropped = |reason: &str| metric_value(&format!("publishes_dropped_total{{reason=\"{reason}\"}}"));
+    let before = ["unconfirmed", "connection_closed"].map(dropped);
+    let limits = MqttLimits {
+        in_flight_max: 16,
+        ..MqttLimits::default()
+    };
+    with_gateway(limits, |bench| async move {
+        let mut lamp = Client5::connected(&bench, "lamp").await;
+        bench.fake.hold();
+        for _ in 0..500 {
+            lamp.publish(0, "devices/lamp/telemetry", "zero").await;
+        }
+        eventually("the window is full", || bench.fake.held() == 16).await;
+        bench.fake.tenant("default", false);
+        eventually("every publish is counted", || {
+            dropped("unconfirmed") >= before[0] + 16 && dropped("connection_closed") >= before[1] + 484
+        })
+        .await;
     });
 }
 
