@@ -61,6 +61,24 @@ def check_tenants(cluster: Stamp) -> None:
     assert bodies(cluster, "own", "acme") == ["acme"] and bodies(cluster, "meter")[-1] == "default"
 
 
+def check_device_id_as_user_name(cluster: Stamp) -> None:
+    for tenant in ("", "acme"):
+        cluster.request("PUT", "/api/v1/devices/fan", {"password": SECRET, "profile": "generic"}, tenant)
+    for client_id in ("", "random 1/#", "random-4f1c"):
+        publish(cluster, client_id, "fan", "reading", "default", SECRET)
+        assert login(cluster, client_id, "wrong", "fan") == login(cluster, client_id, "", "fan") == REFUSED
+    # A registered device does not become another one.
+    assert login(cluster, "meter", SECRET, "fan") == REFUSED
+    for client_id, user in (("random-4f1c", "fan@acme"), ("fan", "DVES_USER@acme")):
+        publish(cluster, client_id, user, "reading", "acme", SECRET)
+    assert bodies(cluster, "fan") == ["default"] * 3 and bodies(cluster, "fan", "acme") == ["acme"] * 2
+    # Outside the named tenant, only a key is accepted, as in earlier releases.
+    cluster.request("PUT", "/api/v1/devices/lamp", {})
+    key = cluster.request("PUT", "/api/v1/devices/lamp/credentials", {"type": "keys"})["primary_key"]
+    assert login(cluster, "lamp", key, "DVES_USER@acme") == ACCEPTED
+    assert login(cluster, "plug", SECRET, "DVES_USER@acme") == REFUSED
+
+
 def check_uniqueness(cluster: Stamp) -> None:
     assert "plug already has this login" in cluster.run("device", "create", "second", "--login", "kitchen", code=None)
     assert cluster.send("GET", "/api/v1/devices/second").status == 404
@@ -113,6 +131,10 @@ def check_secrecy(cluster: Stamp) -> None:
     # In the wrong tenant, no device is found, and the client id is all that the record can name.
     assert login(cluster, OTHER_TOKEN, "", f"{OTHER_TOKEN}@acme") == REFUSED
     eventually("the refusal is audited", lambda: f"device {OTHER_TOKEN[:6]}..." in str(refusals(cluster, "acme")))
+    short = "Xw4Rt8Kp"
+    assert login(cluster, short, "", short) == login(cluster, short, short, short) == REFUSED
+    eventually("a short token is audited", lambda: "device Xw..." in str(refusals(cluster)))
+    assert_secrets_are_hidden(cluster, short)
     assert OTHER_TOKEN not in cluster.run("device", "export", "--credentials")
     assert_secrets_are_hidden(cluster, OTHER_TOKEN)
     assert not files_with(OTHER_TOKEN, cluster.directory / "node-1")
@@ -127,8 +149,8 @@ def names(cluster: Stamp, _: Stamp) -> None:
         listed = cluster.request("GET", f"/api/v1/devices{query}")["items"]
         logins = [(it["id"], it["login"], it["login_type"]) for it in listed]
         assert logins == [("meter", None, "token"), ("plug", "kitchen", "name")], logins
-    checks = (check_client_ids, check_tenants, check_uniqueness, check_guessing, check_only_guesses_count)
-    for check in (*checks, check_secrecy):
+    checks = (check_client_ids, check_tenants, check_device_id_as_user_name, check_uniqueness, check_guessing)
+    for check in (*checks, check_only_guesses_count, check_secrecy):
         check(cluster)
 
 

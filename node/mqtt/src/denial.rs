@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use actors::audit::{bounded_text, AuditOrigin};
+use actors::device::{LOGIN_BYTES_MAX, LOGIN_TOKEN_BYTES_MIN};
 use actors::id::TenantId;
 use cluster::audit::AuditRecordKind;
 use node_base::audit::AuditDetails;
@@ -14,6 +15,7 @@ use super::shared::GatewayContext;
 const CONNECT: &str = "MQTT CONNECT";
 pub(super) const VIOLATION: &str = "MQTT protocol violation";
 const TOPIC_BYTES_MAX: usize = 200;
+const TOKEN_SHOWN_BYTES_MAX: usize = 6;
 
 /// A rejected client action, as recorded in the audit log.
 pub(super) struct Denial<'a> {
@@ -105,4 +107,52 @@ pub(super) fn record_violation(
 pub(super) fn excerpt(topic: &str) -> String {
     let start = &topic[..topic.floor_char_boundary(TOPIC_BYTES_MAX)];
     start.replace(char::is_control, "\u{fffd}")
+}
+
+/// What may be recorded of a client id that may be a login token: at most a third. `None` if no token has its length.
+pub(super) fn token_excerpt(id: &str) -> Option<String> {
+    let start = &id[..id.floor_char_boundary(TOKEN_SHOWN_BYTES_MAX.min(id.len() / 3))];
+    let may_be_token = (LOGIN_TOKEN_BYTES_MIN..=LOGIN_BYTES_MAX).contains(&id.len());
+    may_be_token.then(|| format!("{start}..."))
+}
+
+/// Like [`token_excerpt`], if a CONNECT that cannot be decoded has a second string that is `{id}` or `{id}@{tenant}`.
+pub(super) fn repeated_token_excerpt(id: &str, packet: &[u8]) -> Option<String> {
+    let excerpt = token_excerpt(id)?;
+    let is_string_at = |at: &usize| {
+        let Some((length, text)) = packet[*at..].split_first_chunk::<2>() else {
+            return false;
+        };
+        let is_whole = usize::from(u16::from_be_bytes(*length)) == id.len();
+        let rest = text.strip_prefix(id.as_bytes());
+        rest.is_some_and(|rest| is_whole || rest.starts_with(b"@"))
+    };
+    ((0..packet.len()).filter(is_string_at).count() > 1).then_some(excerpt)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_token_is_recorded_in_full() {
+        for (id, expected) in [
+            ("1234567", None),
+            ("12345678", Some("12...")),
+            ("aääää", Some("aä...")),
+            ("12345678901234567890123", Some("123456...")),
+        ] {
+            assert_eq!(token_excerpt(id).as_deref(), expected);
+        }
+        for (rest, is_concealed) in [
+            ("", false),
+            ("\0\x0c12345678/lwt", false),
+            ("\0\x0812345678", true),
+            ("\0\x0d12345678@acme", true),
+        ] {
+            let packet = format!("\0\x0812345678{rest}");
+            let excerpt = repeated_token_excerpt("12345678", packet.as_bytes());
+            assert_eq!(excerpt.is_some(), is_concealed, "{rest:?}");
+        }
+    }
 }

@@ -547,9 +547,11 @@ mod tests {
         check_tenant(["hub.test/lamp/?api-version=1", "", ""], "default");
         // A shared host name does not select a tenant.
         check_tenant(["lamp@acme", "hub.test", "hub.test"], "acme");
-        // A prefix other than the client ID does not select a tenant.
-        check_tenant(["desk@acme", "", ""], "default");
-        check_tenant(["lampx@acme", "", ""], "default");
+        // After a prefix other than the client ID, only the name of an existing tenant counts.
+        check_tenant(["desk@acme", "", ""], "acme");
+        check_tenant(["lampx@acme", "", ""], "acme");
+        check_tenant(["desk@acme.test", "", ""], "default");
+        check_tenant(["desk@nobody", "", ""], "default");
     }
 
     #[test]

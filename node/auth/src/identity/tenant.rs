@@ -26,15 +26,24 @@ pub enum ClaimedTenant {
     Tenant(TenantId),
 }
 
-/// Parses `{device}@{tenant}`, where the tenant is given by name or host name. Other user names claim no tenant.
+/// Parses `{device}@{tenant}`, where the tenant is given by name or host name, and [`after_other_name`]. Other
+/// user names claim no tenant.
 pub fn claimed(username: Option<&str>, client_id: &str, tenants: &Tenants) -> Result<ClaimedTenant, IdentityRejection> {
     let named = username.and_then(|name| name.strip_prefix(client_id)?.strip_prefix('@'));
     let Some(named) = named else {
-        return Ok(ClaimedTenant::Unspecified);
+        let tenant = after_other_name(username, client_id, tenants);
+        return Ok(tenant.map_or(ClaimedTenant::Unspecified, ClaimedTenant::Tenant));
     };
     let tenant = tenants.by_name(named).or_else(|| tenants.by_host(named));
     let tenant = tenant.ok_or(IdentityRejection::NotAuthorised(AuthFailure::UnknownTenant))?;
     Ok(ClaimedTenant::Tenant(tenant.id))
+}
+
+/// The tenant in `{name}@{tenant}`, where the name is not the client id. A host name does not count, because the user
+/// name may be an email address. Nor does a user name that only repeats the client id.
+pub fn after_other_name(username: Option<&str>, client_id: &str, tenants: &Tenants) -> Option<TenantId> {
+    let (name, tenant) = username.filter(|it| *it != client_id)?.rsplit_once('@')?;
+    tenants.by_name(tenant).filter(|_| name != client_id).map(|it| it.id)
 }
 
 /// Returns the tenant identified by the user name and host names, or the implicit tenant if they identify none.

@@ -51,8 +51,10 @@ pub(super) struct ConnectDenial {
     pub(super) password: PasswordStage,
     /// Set if the device does not exist or is disabled. Only the audit log reveals it.
     pub(super) device_status: Option<&'static str>,
-    /// The request to record instead, if a login has led to a device or the client id may be a token.
+    /// The request to record instead, if a login has led to a device.
     pub(super) as_device: Option<Box<MqttConnectRequest>>,
+    /// The request to show instead, if the client id may be a token.
+    pub(super) concealed: Option<Box<MqttConnectRequest>>,
 }
 
 impl ConnectDenial {
@@ -80,6 +82,7 @@ impl From<ConnectRejection> for ConnectDenial {
             password: PasswordStage::NotReached,
             device_status: None,
             as_device: None,
+            concealed: None,
         }
     }
 }
@@ -92,7 +95,10 @@ impl ConnectAttempt<'_> {
             Err(denial) => denial,
             opened => return opened,
         };
-        let opened = Box::pin(self.reconsider(denial)).await;
+        let opened = match Box::pin(self.reconsider(denial)).await {
+            Err(denial) => Box::pin(self.open_outside_named_tenant(denial)).await,
+            opened => opened,
+        };
         opened.map_err(|denial| self.record(self.conceal_token(self.count_failure(denial))))
     }
 
@@ -144,10 +150,11 @@ impl ConnectAttempt<'_> {
             if let Some(status) = denial.device_status {
                 after["device"] = status.into();
             }
+            let shown = denial.concealed.as_deref().or(denial.as_device.as_deref());
             let record = Denial {
                 actor: "nobody".into(),
                 operation: "MQTT CONNECT",
-                device: &denial.as_device.as_deref().unwrap_or(self.request).client_id,
+                device: &shown.unwrap_or(self.request).client_id,
                 after,
             };
             record.record(self.shared, denial.tenant, self.peer.ip());

@@ -1,11 +1,11 @@
-//! Finds a device by its login, after its client id has been refused (`docs/adr/0156`).
+//! Finds a device by its user name, after its client id has been refused (`docs/adr/0156`).
 //!
 //! A client that fails gets the same answer whether or not its login exists.
 
-use actors::device::{AuthProof, Command, CommandResponse, DeviceView, LoginProof, LOGIN_BYTES_MAX};
-use actors::id::{DeviceId, DeviceKey};
+use actors::device::{AuthProof, Command, CommandResponse, CredentialsKind, DeviceView, LoginDigest, LoginProof};
+use actors::id::{DeviceId, DeviceKey, TenantId};
 use actors::level::Level;
-use node_auth::identity::AuthFailure;
+use node_auth::identity::{tenant, AuthFailure};
 use node_auth::login::ClaimedLogin;
 use node_base::observe::metrics::names::ALIAS_LOGINS;
 use node_trace::{DeviceTracer, TraceEventKind};
@@ -13,12 +13,15 @@ use node_trace::{DeviceTracer, TraceEventKind};
 use super::attempt::{ConnectAttempt, ConnectDenial, ConnectOutcome};
 use super::open_session::open_until;
 use crate::connect::MqttConnectRequest;
+use crate::denial::token_excerpt;
 use crate::reasons::ConnectRejection;
 
-/// The length of ThingsBoard's tokens. Shorter client ids are recorded in full.
-const POSSIBLE_TOKEN_BYTES_MIN: usize = 20;
-/// The part of a possible token that is recorded.
-const POSSIBLE_TOKEN_SHOWN_CHARS: usize = 6;
+/// The device that a user name has led to.
+struct FoundDevice {
+    id: DeviceId,
+    /// `None` if the user name is the device's id.
+    login: Option<LoginDigest>,
+}
 
 impl ConnectAttempt<'_> {
     /// Continues an attempt that was denied under its client id.
@@ -57,7 +60,7 @@ impl ConnectAttempt<'_> {
                 && first.tenant == login.tenant
                 && id.as_str() == &*self.request.client_id
         };
-        let second = match self.find(&login).await?.filter(|id| !is_checked(id)) {
+        let second = match self.find(&login).await?.filter(|it| !is_checked(&it.id)) {
             Some(device) => match self.open_found(&login, &device).await {
                 Err(denial) => Some(denial),
                 opened => {
@@ -90,13 +93,39 @@ impl ConnectAttempt<'_> {
 
     /// Whether the client id must be skipped, because the node would register it although the client has a login.
     pub(super) async fn has_only_login(&self) -> Result<bool, ConnectDenial> {
-        let Some(login) = self.claimed_login().filter(|it| !it.is_client_id) else {
+        let is_relevant = |login: &ClaimedLogin| !login.is_client_id || self.concealed_request().is_some();
+        let Some(login) = self.claimed_login().filter(is_relevant) else {
             return Ok(false);
         };
-        let Ok(id) = DeviceId::parse(&self.request.client_id) else {
-            return Ok(false);
+        Ok(DeviceId::parse(&self.request.client_id).is_ok()
+            && self.find(&login).await?.is_some()
+            && !self.is_client_id_registered(login.tenant).await?)
+    }
+
+    /// Released versions ignore the tenant in `{name}@{tenant}` unless the name is the client id, so a device with a
+    /// key or a certificate may have such a user name by chance. A device with a password is not accepted here.
+    pub(super) async fn open_outside_named_tenant(&self, denial: ConnectDenial) -> ConnectOutcome {
+        let tenants = self.shared.devices.tenants().borrow().clone();
+        let named = tenant::after_other_name(self.request.username.as_deref(), &self.request.client_id, &tenants);
+        let is_final = denial.entry.is_server_failure() || denial.is_password_checked();
+        if named.is_none() || is_final || self.shared.policy.get().open_devices {
+            return Err(denial);
+        }
+        let request = MqttConnectRequest {
+            username: None,
+            ..self.request.clone()
         };
-        Ok(self.find(&login).await?.is_some() && self.read(&DeviceKey::new(login.tenant, id)).await?.is_none())
+        let attempt = ConnectAttempt {
+            request: &request,
+            ..*self
+        };
+        let Ok(client) = attempt.identify() else {
+            return Err(denial);
+        };
+        match attempt.open_session(&client).await {
+            Err(other) if !other.entry.is_server_failure() => Err(denial),
+            outcome => outcome,
+        }
     }
 
     /// The proof to send to the device, which must confirm a login that has led to it.
@@ -111,24 +140,36 @@ impl ConnectAttempt<'_> {
 
     /// Shortens the client id in the records of a denial if it may be a token, which some clients send in both fields.
     pub(super) fn conceal_token(&self, mut denial: ConnectDenial) -> ConnectDenial {
-        let id: &str = &self.request.client_id;
-        let is_device =
-            denial.detail == Some(AuthFailure::InvalidCredentials) && denial.device_status != Some("not-registered");
-        let may_be_token = denial.as_device.is_none()
-            && !is_device
-            && (POSSIBLE_TOKEN_BYTES_MIN..=LOGIN_BYTES_MAX).contains(&id.len())
-            && !self.has_password()
-            && self.stream.certificates().is_empty();
-        let suffix = self.request.username.as_deref().and_then(|name| name.strip_prefix(id));
-        if let Some(suffix) = suffix.filter(|it| may_be_token && (it.is_empty() || it.starts_with('@'))) {
-            let start: String = id.chars().take(POSSIBLE_TOKEN_SHOWN_CHARS).collect();
-            denial.as_device = Some(Box::new(MqttConnectRequest {
-                client_id: format!("{start}...").into(),
-                username: Some(format!("{start}...{suffix}").into()),
-                ..self.request.clone()
-            }));
+        use ConnectRejection::{ProfileUnknown, Quarantined, WillInvalid, WillTopic};
+        let is_device = match denial.entry {
+            ProfileUnknown | Quarantined => true,
+            // Below that level, the will is checked before the device is known.
+            WillInvalid | WillTopic => self.shared.devices.level() >= Level::PROFILES,
+            _ => {
+                denial.detail == Some(AuthFailure::InvalidCredentials) && denial.device_status != Some("not-registered")
+            }
+        };
+        if denial.as_device.is_none() && !is_device {
+            denial.concealed = self.concealed_request();
         }
         denial
+    }
+
+    /// `None` unless the user name repeats a client id that may be a token, and the client has no other secret.
+    fn concealed_request(&self) -> Option<Box<MqttConnectRequest>> {
+        let id: &str = &self.request.client_id;
+        let suffix = self.request.username.as_deref()?.strip_prefix(id)?;
+        let has_other_secret = !self.stream.certificates().is_empty()
+            || (self.has_password() && self.request.password.as_deref() != Some(id.as_bytes()));
+        if has_other_secret || !(suffix.is_empty() || suffix.starts_with('@')) {
+            return None;
+        }
+        let excerpt = token_excerpt(id)?;
+        Some(Box::new(MqttConnectRequest {
+            username: Some(format!("{excerpt}{suffix}").into()),
+            client_id: excerpt.into(),
+            ..self.request.clone()
+        }))
     }
 
     fn has_password(&self) -> bool {
@@ -148,10 +189,38 @@ impl ConnectAttempt<'_> {
         self.shared.authenticator.claimed_login(&self.claim(None), &tenants)
     }
 
-    /// The device that the alias points to.
-    async fn find(&self, login: &ClaimedLogin) -> Result<Option<DeviceId>, ConnectDenial> {
+    /// The device that the alias points to, or else the one whose id is the user name.
+    async fn find(&self, login: &ClaimedLogin) -> Result<Option<FoundDevice>, ConnectDenial> {
         let alias = self.read(&DeviceKey::new(login.tenant, login.digest.alias())).await?;
-        Ok(alias.and_then(|it| it.gateway))
+        if let Some(id) = alias.and_then(|it| it.gateway) {
+            let login = Some(login.digest);
+            return Ok(Some(FoundDevice { id, login }));
+        }
+        let Some(id) = self.user_name_as_id(login).filter(|_| self.has_password()) else {
+            return Ok(None);
+        };
+        let view = self.read(&DeviceKey::new(login.tenant, id.clone())).await?;
+        // A device that is refused under its own id must not become another one whose settings it has copied.
+        let is_found = view.is_some_and(|it| it.credentials != CredentialsKind::None)
+            && !self.is_client_id_registered(login.tenant).await?;
+        Ok(is_found.then_some(FoundDevice { id, login: None }))
+    }
+
+    /// `None` if it is the client id, which was already tried.
+    fn user_name_as_id(&self, login: &ClaimedLogin) -> Option<DeviceId> {
+        let user_name = self.request.username.as_deref().filter(|_| !login.is_client_id)?;
+        let name = match login.tenant_name {
+            Some(_) => user_name.rsplit_once('@')?.0,
+            None => user_name,
+        };
+        DeviceId::parse(name).ok()
+    }
+
+    async fn is_client_id_registered(&self, tenant: TenantId) -> Result<bool, ConnectDenial> {
+        let Ok(id) = DeviceId::parse(&self.request.client_id) else {
+            return Ok(false);
+        };
+        Ok(self.read(&DeviceKey::new(tenant, id)).await?.is_some())
     }
 
     async fn read(&self, key: &DeviceKey) -> Result<Option<Box<DeviceView>>, ConnectDenial> {
@@ -163,7 +232,8 @@ impl ConnectAttempt<'_> {
     }
 
     /// Repeats the attempt as if the client had named the device. No later step sees the user name.
-    async fn open_found(&self, login: &ClaimedLogin, device: &DeviceId) -> ConnectOutcome {
+    async fn open_found(&self, login: &ClaimedLogin, found: &FoundDevice) -> ConnectOutcome {
+        let device = &found.id;
         let request = Box::new(MqttConnectRequest {
             client_id: device.as_str().into(),
             username: login.tenant_name.as_ref().map(|name| format!("{device}@{name}").into()),
@@ -177,7 +247,7 @@ impl ConnectAttempt<'_> {
         let attempt = ConnectAttempt {
             request: &request,
             tracer: tracer.as_ref(),
-            login: Some(login.digest),
+            login: found.login,
             ..*self
         };
         let mut denial = match attempt.open_by_client_id().await {

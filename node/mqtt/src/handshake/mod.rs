@@ -188,15 +188,17 @@ async fn respond(
             detail,
             server,
             as_device,
+            concealed,
             ..
         }) => {
             let request = as_device.map_or(request, |request| *request);
+            if entry.is_server_failure() {
+                turn_away::count_device(shared, &request, socket.stream(), peer);
+            }
+            let request = concealed.map_or(request, |request| *request);
             metrics::connect(protocol.name(), entry.label());
             if detail.is_none() {
                 refusals::record(shared, (socket.stream(), peer), &request, entry);
-            }
-            if entry.is_server_failure() {
-                turn_away::count_device(shared, &request, socket.stream(), peer);
             }
             let reason = detail.map_or(entry.label(), AuthFailure::name);
             trace::rejections::device_connect(shared, (socket, peer), &request, reason);

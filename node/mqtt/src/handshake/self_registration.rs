@@ -66,8 +66,8 @@ async fn register(
         Some(device) => device.credentials != CredentialsKind::None || device.login().is_some(),
         None => create(shared, &key, profile).await.map(|()| false)?,
     };
-    let username = match user.and_then(|name| name.strip_prefix(&*request.client_id)) {
-        Some(at_tenant) if names_tenant => Some(format!("{}{at_tenant}", key.device).into()),
+    let username = match user.and_then(|name| name.rsplit_once('@')) {
+        Some((_, name)) if names_tenant => Some(format!("{}@{name}", key.device).into()),
         _ => request.username.clone().filter(|_| is_protected),
     };
     Ok(Some(Box::new(MqttConnectRequest {

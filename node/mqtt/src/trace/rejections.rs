@@ -8,7 +8,7 @@ use node_trace::rejections::{report, ClientProtocol, ClientRejection, RejectedOp
 
 use crate::connect::{ConnectReadError, MqttConnectRequest};
 use crate::connection::MqttConnection;
-use crate::denial::RefusedConnect;
+use crate::denial::{repeated_token_excerpt, RefusedConnect};
 use crate::publish::{refusal_label, FOREIGN};
 use crate::reasons::{ConnectRejection, DisconnectCause};
 use crate::shared::GatewayContext;
@@ -28,6 +28,8 @@ pub(crate) fn unreadable_connect<S>(
     let input = &socket.input[..];
     let protocol = ClientProtocol::detect(input);
     let client_id = super::connect::client_id(input).unwrap_or_default();
+    let excerpt = repeated_token_excerpt(client_id, input);
+    let client_id = excerpt.as_deref().unwrap_or(client_id);
     let audit = |reason| {
         let refused = RefusedConnect {
             reason,
