@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Command, DeviceState, Event, ProfileSessionCommand, ProfileSessionEvent, ProfileSessionState};
+use super::{
+    Command, DeviceState, Event, LoginDigest, ProfileSessionCommand, ProfileSessionEvent, ProfileSessionState,
+};
 use crate::id::DeviceId;
 use crate::payload::sparkplug::BirthTable;
 
@@ -39,6 +41,8 @@ pub enum ProfileEvent {
     Cleared,
     Session(ProfileSessionEvent),
     BirthChanged(Option<Arc<BirthTable>>),
+    /// The device's login token was removed or replaced. Changes no state; a failback removes that token too.
+    TokenRevoked(LoginDigest),
 }
 
 impl ProfileEvent {
@@ -48,6 +52,7 @@ impl ProfileEvent {
             Self::Cleared => **profile = DeviceProfileState::default(),
             Self::Session(event) => event.apply(state),
             Self::BirthChanged(table) => profile.birth.clone_from(table),
+            Self::TokenRevoked(_) => {}
         }
         state.profile.take_if(|it| **it == DeviceProfileState::default());
     }

@@ -17,8 +17,9 @@ use std::time::Duration;
 
 use actors::audit::AuditOrigin;
 use actors::device::{
-    check_telemetry, Command, DeviceState, Event, MessageQueued, RecoveredAlarm, RecoveredChanges, RecoveryCommand,
-    Refusal, SectionHistory, SectionStep, TelemetryMessage, TwinSection, TwinSectionChanged,
+    check_telemetry, Command, DeviceState, Event, LoginDigest, MessageQueued, ProfileEvent, RecoveredAlarm,
+    RecoveredChanges, RecoveryCommand, Refusal, SectionHistory, SectionStep, TelemetryMessage, TwinSection,
+    TwinSectionChanged,
 };
 use actors::edge::{EdgeCommand, EdgeEvent, EdgeIdentity, UploadCursor, EDGE_TIME_PROPERTY};
 use actors::id::{DeviceId, DeviceKey, TenantId};
@@ -71,6 +72,7 @@ struct DeviceTail {
     created_over: Option<u64>,
     has_new_enrollment: bool,
     has_new_assignment: bool,
+    revoked_tokens: Vec<LoginDigest>,
     edge: Option<EdgeIdentity>,
     queued: Vec<MessageQueued>,
     /// The position of each of `changes.messages` in the other stamp's queue.
@@ -92,6 +94,7 @@ impl DeviceTail {
                 let changes = &mut self.changes;
                 (changes.was_deleted, changes.has_new_status) = (true, true);
                 (changes.has_new_gateway, changes.has_new_credentials) = (true, true);
+                self.has_new_assignment = true;
                 self.telemetry.clear();
                 self.edge = None;
             }
@@ -102,6 +105,12 @@ impl DeviceTail {
             Event::TwinSectionChanged(change) => self.add_step(*change, false),
             Event::Enrolled { .. } => self.has_new_enrollment = true,
             Event::AssignmentChanged(_) => self.has_new_assignment = true,
+            Event::Profile(event) => {
+                let ProfileEvent::TokenRevoked(digest) = *event else {
+                    return false;
+                };
+                self.revoked_tokens.push(digest);
+            }
             Event::MessageQueued(queued) => self.queued.push(*queued),
             Event::Edge(event) => {
                 let EdgeEvent::IdentityChanged(identity) = *event else {
@@ -121,7 +130,6 @@ impl DeviceTail {
             | Event::OrdinalAdvanced { .. }
             | Event::SessionCommandRefused { .. }
             | Event::PacketRepeated { .. }
-            | Event::Profile(_)
             | Event::PacketIdChanged(_)
             | Event::WillDropped { .. } => return false,
             // This stamp delivers, deduplicates and trims on its own.

@@ -59,8 +59,11 @@ impl DecisionContext<'_> {
         });
         let is_cleared = has_other_profile && self.state.profile.is_some();
         let cleared = is_cleared.then(|| ProfileEvent::Cleared.into());
+        let login = new.as_ref().and_then(|it| it.login.as_ref());
+        let revoked = self.state.login().filter(|old| old.is_token() && Some(*old) != login);
+        let revoked = revoked.map(|old| ProfileEvent::TokenRevoked(old.digest()).into());
         let changed = Event::AssignmentChanged(new);
-        Ok([ended, cleared, Some(changed)].into_iter().flatten().collect())
+        Ok([ended, cleared, revoked, Some(changed)].into_iter().flatten().collect())
     }
 
     /// Checks that the alias through which the client came is not stale. Returns the credential if the login is a

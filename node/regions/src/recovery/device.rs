@@ -25,6 +25,13 @@ impl StampService {
             if let Err(refusal) = self.reapply(key, RecoveryCommand::Changes(changes.clone())).await? {
                 found.push(Conflict::new(Some(&key.device), "changes", &refusal.to_string(), None));
             }
+            if !tail.revoked_tokens.is_empty() {
+                let removal = tail.token_removal(&current(replica, key).await?);
+                if let Some(command) = removal {
+                    // The final comparison lists a token that remains.
+                    let _ = self.reapply(key, command).await?;
+                }
+            }
             self.withdraw_modules(key, changes).await?;
             self.follow_login(key, alias).await?;
         }

@@ -1,13 +1,23 @@
 //! Keeps the alias of a login consistent with its device during a recovery, as the cluster does for direct commands.
 
-use actors::device::{AssignmentChange, Command, Refusal};
+use actors::device::{AssignmentChange, Command, DeviceState, Login, Refusal};
 use actors::id::{DeviceId, DeviceKey};
 use actors::ports::CallError;
 use cluster::LoginClaim;
 use tokio::time::Instant;
 
-use super::DEVICE_DEADLINE;
+use super::{DeviceTail, DEVICE_DEADLINE};
 use crate::{Result, StampService};
+
+impl DeviceTail {
+    /// The command that removes a token which the other stamp has revoked, whatever else has changed here.
+    pub(super) fn token_removal(&self, own: &DeviceState) -> Option<Command> {
+        let theirs = self.changes.registration.as_ref().and_then(|it| it.login());
+        let is_revoked = |login: &&Login| login.is_token() && self.revoked_tokens.contains(&login.digest());
+        let login = own.login().filter(is_revoked)?;
+        (theirs != Some(login)).then(remove_login)
+    }
+}
 
 impl StampService {
     pub(super) async fn current_alias(&self, key: &DeviceKey) -> Result<Option<DeviceId>> {
@@ -26,14 +36,15 @@ impl StampService {
         }
         let Some(alias) = after else { return Ok(()) };
         match self.cluster.claim_alias(key, &alias, LoginClaim::Confirmed, end).await {
-            Err(CallError::Refused(Refusal::LoginTaken { .. })) => {
-                let change = AssignmentChange {
-                    login: Some(None),
-                    ..AssignmentChange::default()
-                };
-                self.reapply(key, Command::assign(change)).await.map(drop)
-            }
+            Err(CallError::Refused(Refusal::LoginTaken { .. })) => self.reapply(key, remove_login()).await.map(drop),
             result => Ok(result?),
         }
     }
+}
+
+fn remove_login() -> Command {
+    Command::assign(AssignmentChange {
+        login: Some(None),
+        ..AssignmentChange::default()
+    })
 }

@@ -261,3 +261,49 @@ fn an_open_alarm_is_raised_again_once_and_an_ended_one_is_listed() {
         assert_eq!((open, rules.pending.len(), conflicts), expected, "{lag:?} {after:?}");
     }
 }
+
+#[test]
+fn a_revoked_login_token_does_not_survive_a_change_on_the_new_stamp() {
+    use actors::device::{AssignmentChange, Login, Precondition};
+    let token = |name: &str| Login::token(&name.repeat(8)).ok();
+    let login = |name: &str| {
+        let (profile, login) = (None, Some(token(name)));
+        Command::assign(AssignmentChange { profile, login })
+    };
+    let profile = || {
+        let (profile, login) = (Some(Some("generic".into())), None);
+        Command::assign(AssignmentChange { profile, login })
+    };
+    let condition = Precondition::None;
+    let recreated = vec![Command::DeleteDevice { condition }, Command::register()];
+    // Both stamps begin with the token `a`. An empty name is no token.
+    for (on_old, on_new, expected, is_listed) in [
+        (vec![login("")], profile(), "", false),
+        (vec![login("b")], profile(), "", true),
+        (vec![login(""), login("a")], profile(), "a", false),
+        (vec![login("")], login("c"), "c", true),
+        (recreated, profile(), "a", true),
+    ] {
+        let (mut old, mut new) = TestDevice::pair("");
+        old.run(login("a"));
+        old.log.clear();
+        new.state = old.state.clone();
+        new.run(on_new);
+        on_old.into_iter().for_each(|command| old.run(command));
+        let mut tail = DeviceTail::default();
+        for event in old.log.iter().flat_map(|(events, _)| events) {
+            tail.add((BEFORE, None), event.clone());
+        }
+        tail.complete(final_state(old.state.clone()), FAILOVER, true);
+        new.run(RecoveryCommand::Changes(tail.changes.clone()).into());
+        if let Some(command) = tail.token_removal(&new.state) {
+            new.run(command);
+        }
+        let conflicts = unapplied::conflicts(&new.key.device, &tail, &new.state);
+        let found = (
+            new.state.login().cloned(),
+            conflicts.iter().any(|it| it.object == "login"),
+        );
+        assert_eq!(found, (token(expected), is_listed), "{:?}", old.log);
+    }
+}
