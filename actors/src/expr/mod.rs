@@ -63,9 +63,15 @@ pub(crate) const CONFORMS: &str = "conforms()";
 pub(crate) const COMPONENT: &str = "component";
 
 /// The error for an expression whose [`Expr::level`] is above the cluster's feature level.
-pub const UPGRADE_NEEDED: &str =
-    "anomaly detection, predict_linear(), conforms(), CAST, abs(), array indexes and component require all nodes to \
-     be upgraded; finish the upgrade with `holdfast cluster upgrade --finish`";
+pub fn upgrade_needed(level: Level) -> &'static str {
+    if level > Level::CASTS {
+        "profile and component in an expression require feature level 3; upgrade all nodes, and run `holdfast cluster \
+         upgrade --finish`"
+    } else {
+        "anomaly detection, predict_linear(), conforms(), CAST, abs() and array indexes require all nodes to be \
+         upgraded; finish the upgrade with `holdfast cluster upgrade --finish`"
+    }
+}
 
 /// An expression that evaluates to true, false or NULL for a subject. Its `Display` output parses to the same
 /// expression.

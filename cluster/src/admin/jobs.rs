@@ -51,7 +51,8 @@ impl AdminRequest for Box<CreateJob> {
             return Err(rejected(AdminRejectionKind::Conflict, reason));
         }
         if *admin.level.borrow() < self.expression_level() {
-            return Err(rejected(AdminRejectionKind::Conflict, actors::expr::UPGRADE_NEEDED));
+            let reason = actors::expr::upgrade_needed(self.expression_level());
+            return Err(rejected(AdminRejectionKind::Conflict, reason));
         }
         let is_hourly = self
             .plan

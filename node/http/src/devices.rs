@@ -384,13 +384,12 @@ pub(super) fn restrict(context: &HttpRequestContext, filter: Expr) -> Expr {
 
 /// Rejects an expression of this level while some node may be unable to parse it.
 pub(super) fn check_level(context: &HttpRequestContext, needed: Option<Level>) -> Result<(), HttpProblem> {
-    if needed.is_some_and(|needed| context.app.backend.level() < needed) {
-        Err(HttpProblem::new(
+    match needed.filter(|needed| context.app.backend.level() < *needed) {
+        Some(needed) => Err(HttpProblem::new(
             ProblemKind::ClusterConflict,
-            actors::expr::UPGRADE_NEEDED,
-        ))
-    } else {
-        Ok(())
+            actors::expr::upgrade_needed(needed),
+        )),
+        None => Ok(()),
     }
 }
 

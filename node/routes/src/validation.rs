@@ -1,7 +1,7 @@
 //! Checks a new route or rule against the tenant's destinations, the feature level and the caller's permissions.
 
 use actors::device::Command;
-use actors::expr::UPGRADE_NEEDED;
+use actors::expr::upgrade_needed;
 use actors::level::Level;
 use actors::rules::{LookupTable, NotificationAction, NotificationTarget, Rule, RuleAction};
 use node_auth::access::permission::{Permission, Permissions};
@@ -44,7 +44,7 @@ impl<'a> DeliveryValidator<'a> {
 
     pub(crate) fn check_route(&self, route: &ParsedRoute) -> Result<(), DefinitionError> {
         if let Some(condition) = &route.condition {
-            self.require(condition.level(), UPGRADE_NEEDED)?;
+            self.require_expression(condition.level())?;
         }
         let name = &route.definition.to;
         let destination = self
@@ -68,7 +68,7 @@ impl<'a> DeliveryValidator<'a> {
         granted: Permissions,
         link: &ImageLinkFn<'_>,
     ) -> Result<Vec<String>, RuleRejection> {
-        self.require(rule.expression_level(), UPGRADE_NEEDED)?;
+        self.require_expression(rule.expression_level())?;
         // An older node cannot parse such a rule and would ignore it.
         if rule.time.as_ref().is_some_and(|source| source.field().is_some()) {
             let reason = "time cannot name a field at this feature level: upgrade all nodes, then run `holdfast \
@@ -91,7 +91,7 @@ impl<'a> DeliveryValidator<'a> {
                         target if target.destination().is_some() => continue,
                         NotificationTarget::Job(text) => {
                             let job = node_jobs::job_for_rule((self.client.tenant, &rule.name), text, now(), link)?;
-                            self.require(job.expression_level(), UPGRADE_NEEDED)?;
+                            self.require_expression(job.expression_level())?;
                             node_jobs::required_permission(&job.plan.work)
                         }
                         _ => Permission::MethodsInvoke,
@@ -180,6 +180,10 @@ impl<'a> DeliveryValidator<'a> {
     fn require_option(&self, key: &str) -> Result<(), DefinitionError> {
         let reason = format!("{key} needs feature level 2; finish the upgrade first");
         self.require(Level::NOTIFICATION_OPTIONS, &reason)
+    }
+
+    fn require_expression(&self, level: Level) -> Result<(), DefinitionError> {
+        self.require(level, upgrade_needed(level))
     }
 
     fn require(&self, level: Level, reason: &str) -> Result<(), DefinitionError> {

@@ -63,6 +63,8 @@ async fn only_null_removes_the_profile_of_a_device() {
         .send_json("PATCH", "/devices/a", r#"{"profile":"generic"}"#)
         .await;
     assert!(refused.expect(409).text.contains("upgrade --finish"));
+    let refused = server.get("/devices?where=profile%3D%27generic%27").await;
+    assert!(refused.expect(409).text.contains("profile and component"));
 }
 
 #[actix_web::test]
