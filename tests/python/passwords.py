@@ -212,10 +212,12 @@ def released_edge(cloud: Stamp, spare: Stamp) -> None:
     site.api("PATCH", "devices/plug", {"password": SECRET})
     assert login(spare, "lamp", site.add("lamp")) == ACCEPTED
     eventually("the old key is revoked", lambda: login(spare, "plug", key) != ACCEPTED)
+    eventually("the status names the device", lambda: "login, such as plug" in str(site.status()["problems"]))
     spare.down()
     spare.binary = cloud.binary
     spare.up()
     eventually("the upgraded edge has the password", lambda: login(spare, "plug", SECRET) == ACCEPTED)
+    eventually("the problem has ended", lambda: "such as plug" not in str(site.status()["problems"]))
 
 
 if __name__ == "__main__":

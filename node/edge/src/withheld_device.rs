@@ -2,14 +2,17 @@
 //! incomplete snapshot with revoked credentials instead, so that it admits no client as that device. Without the
 //! profile, it would acknowledge the device's messages and discard them.
 
-use actors::device::{DeviceCredentials, IssuedCredentials};
+use actors::device::{DeviceCredentials, DeviceState, IssuedCredentials};
 use actors::edge::DeviceSnapshot;
 
-pub(crate) fn withhold(snapshot: &mut DeviceSnapshot, has_assignment: bool) {
-    if has_assignment || matches!(snapshot.credentials.as_deref(), Some(DeviceCredentials::Password(_))) {
-        snapshot.credentials = Some(Box::new(IssuedCredentials::default().into()));
-        snapshot.digest = 0;
-    }
+pub(crate) fn must_withhold(state: &DeviceState) -> bool {
+    let credentials = state.registration.as_ref().and_then(|it| it.credentials.as_deref());
+    state.assignment().is_some() || matches!(credentials, Some(DeviceCredentials::Password(_)))
+}
+
+pub(crate) fn withhold(snapshot: &mut DeviceSnapshot) {
+    snapshot.credentials = Some(Box::new(IssuedCredentials::default().into()));
+    snapshot.digest = 0;
 }
 
 pub(crate) fn is_withheld(snapshot: &DeviceSnapshot) -> bool {
@@ -22,27 +25,25 @@ pub(crate) fn is_withheld(snapshot: &DeviceSnapshot) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use actors::device::RegistrationStatus;
+    use actors::device::{apply, decide, AssignmentChange, Command, Policy};
+    use actors::id::{DeviceId, DeviceKey, TenantId};
     use actors::time::Timestamp;
 
     use super::*;
 
     #[test]
     fn a_device_with_a_profile_is_withheld_without_a_password() {
-        for has_assignment in [false, true] {
-            let mut snapshot = DeviceSnapshot {
-                digest: 7,
-                created_at: Timestamp(1),
-                status: RegistrationStatus::Enabled,
-                credentials: None,
-                sections: Default::default(),
-                connection: None,
-                queued: Vec::new(),
-                messages: Vec::new(),
-                alarm_requests: Vec::new(),
-            };
-            withhold(&mut snapshot, has_assignment);
-            assert_eq!(is_withheld(&snapshot), has_assignment);
+        let key = DeviceKey::new(TenantId::DEFAULT, DeviceId::parse("plug").unwrap());
+        for name in [None, Some("generic")] {
+            let command = Command::register().with_assignment(AssignmentChange {
+                profile: Some(name.map(Box::from)),
+                login: None,
+            });
+            let mut state = DeviceState::default();
+            for event in decide(&key, &state, &command, &Policy::default(), Timestamp(1)).unwrap() {
+                apply(&mut state, &event, Timestamp(1)).unwrap();
+            }
+            assert_eq!(must_withhold(&state), name.is_some());
         }
     }
 }

@@ -90,10 +90,11 @@ impl EdgeHub {
         }
         let extras = Some(DeviceExtras::of(&state)).filter(|_| state.is_in_scope(&key.device, &edge.device));
         let needs_reported = is_whole && reported_revision != Some(state.reported_revision());
-        let has_assignment = state.assignment().is_some();
+        let is_withheld = !is_whole && withheld_device::must_withhold(&state);
         let mut result = self.snapshot(edge, (fetch, state), needs_reported).await?;
-        if let (FetchResult::Device(snapshot, _), false) = (&mut result, is_whole) {
-            withheld_device::withhold(snapshot, has_assignment);
+        if let (FetchResult::Device(snapshot, _), true) = (&mut result, is_withheld) {
+            withheld_device::withhold(snapshot);
+            self.note_withheld(edge, key.device);
         }
         Ok((result, extras.unwrap_or_default()))
     }

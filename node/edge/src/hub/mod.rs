@@ -16,6 +16,7 @@ mod settings;
 mod site_data;
 pub mod trust;
 mod upload_slots;
+mod withheld;
 
 use std::sync::Arc;
 
@@ -68,6 +69,7 @@ pub struct EdgeHub {
     erasure_filters: erasure_filter::ErasureFilters,
     scans: Semaphore,
     stranded: children::StrandedChildren,
+    withheld: withheld::WithheldDevices,
 }
 
 impl EdgeHub {
@@ -81,6 +83,7 @@ impl EdgeHub {
             erasure_filters: erasure_filter::ErasureFilters::default(),
             scans: Semaphore::new(SCANS_MAX),
             stranded: children::StrandedChildren::default(),
+            withheld: withheld::WithheldDevices::default(),
         });
         let running = hub.clone();
         cluster.supervise(arbiter, "the edge hub", move || running.clone().monitor());

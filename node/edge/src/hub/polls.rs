@@ -63,7 +63,8 @@ impl EdgeHub {
         if is_other_era {
             report.position = Some(stored_position(&state));
         }
-        if self.flag_stranded_children(edge, &mut report).await || is_other_era {
+        let is_flagged = self.flag_stranded_children(edge, &mut report).await;
+        if self.flag_withheld_devices(edge, &mut report).await || is_flagged || is_other_era {
             poll.report = serde_json::json!(report).to_string();
         }
         self.record_trial(edge, &report).await;
