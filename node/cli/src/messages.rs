@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use actors::id::DeviceId;
 use actors::wire::duration;
 use base64::engine::general_purpose::STANDARD;
 use base64::Engine as _;
@@ -13,7 +12,7 @@ use node_api::messages::{
     FeedbackItem, FeedbackList, MessageBody, MessageItem, MessageList, MessageStored, ReplayBody,
 };
 use node_api::telemetry::PropertyValues;
-use node_profiles::{DownlinkError, Profile, NAME_PROPERTY};
+use node_profiles::NAME_PROPERTY;
 use serde_json::json;
 
 use super::device::{client, display_payload, show_device, DeviceArgs};
@@ -124,11 +123,9 @@ pub async fn send(send: SendMessageArgs, output: OutputMode) -> Result<(), CliEr
     };
     let is_json = serde_json::from_slice::<serde::de::IgnoredAny>(&bytes).is_ok();
     let content_type = send.content_type.or(is_json.then(|| "application/json".to_owned()));
-    let as_property = send.properties.iter().find(|(key, _)| key == NAME_PROPERTY);
-    let name = send.name.or_else(|| as_property.map(|(_, name)| name.clone()));
     let mut properties = group_properties(send.properties);
-    if let Some(name) = &name {
-        properties.insert(NAME_PROPERTY.to_owned(), PropertyValues::Many(vec![name.clone()]));
+    if let Some(name) = send.name {
+        properties.insert(NAME_PROPERTY.to_owned(), PropertyValues::Many(vec![name]));
     }
     let body = MessageBody {
         payload: None,
@@ -141,18 +138,7 @@ pub async fn send(send: SendMessageArgs, output: OutputMode) -> Result<(), CliEr
     };
     let client = client(&send.one.target)?;
     show_stored(output, &client.send_message(&send.one.id, &body).await?);
-    if let Some(error) = why_undeliverable(&client, &send.one.id, name.as_deref()).await {
-        output::warning(&format!("the message cannot be delivered, and will expire: {error}"));
-    }
     Ok(())
-}
-
-/// `None` if the device's profile has a topic for the message, or if that cannot be determined.
-async fn why_undeliverable(client: &ApiClient, id: &str, name: Option<&str>) -> Option<DownlinkError> {
-    let assigned = client.device(id).await.ok()?.body.profile?;
-    let source = client.profile(&assigned).await.ok()?.body.source?;
-    let profile = Profile::parse(&source).ok().filter(|it| !it.is_sparkplug())?;
-    profile.check_message_name(&DeviceId::parse(id).ok()?, name).err()
 }
 
 /// Groups property values into one array per name.

@@ -2,6 +2,8 @@
 
 use actix_web::{web, HttpResponse};
 use actors::device::{CloudToDeviceMessage, Command, CommandResponse};
+use actors::id::DeviceKey;
+use actors::level::Level;
 use base64::engine::general_purpose::STANDARD;
 use base64::Engine as _;
 use cluster::api::{FeedbackRow, MessageQuery, MessageRow, MessageSelection, MessageState};
@@ -12,6 +14,7 @@ use node_api::messages::{
 use node_api::telemetry::PropertyValues;
 use node_base::rfc3339;
 use node_live::telemetry::{json_body, properties_object};
+use node_profiles::NAME_PROPERTY;
 use rand::Rng as _;
 
 use super::body::{HttpRequestBody, JSON};
@@ -123,6 +126,7 @@ pub async fn send(
     let device = context.device(&id)?;
     let key = text(context.headers(), ID_HEADER)?;
     let (message, ttl_secs) = read_message(body.object(&[JSON])?, key.as_deref())?;
+    check_renderable(&context, &device, &message).await?;
     let message_id = message.id.clone();
     let location = format!("{}/{message_id}", context.request.path());
     let command = Command::EnqueueMessage {
@@ -132,9 +136,31 @@ pub async fn send(
     enqueue(&context, &device, command, (message_id, location)).await
 }
 
+/// Refuses a message for which the device's own profile has no topic. The device actor checks those of Sparkplug B.
+async fn check_renderable(
+    context: &HttpRequestContext,
+    device: &DeviceKey,
+    message: &CloudToDeviceMessage,
+) -> Result<(), HttpProblem> {
+    if context.app.backend.level() < Level::PROFILES {
+        return Ok(());
+    }
+    let reply = context.call(device, Command::ReadDevice, AccessKind::Read).await?;
+    let CommandResponse::Device(view) = &reply.answer else {
+        return Err(unexpected_reply(&reply.answer));
+    };
+    let find = |name: &str| node_profile_catalog::find(&context.app.backend.definitions(), device.tenant, name).ok();
+    let Some(profile) = view.profile_name().and_then(find).filter(|it| !it.is_sparkplug()) else {
+        return Ok(());
+    };
+    let name = message.properties.iter().find(|(key, _)| key == NAME_PROPERTY);
+    let checked = profile.check_message_name(&device.device, name.map(|(_, name)| name.as_str()));
+    checked.map_err(|error| HttpProblem::new(ProblemKind::MessageInvalid, format!("{error}; nothing was queued")))
+}
+
 async fn enqueue(
     context: &HttpRequestContext,
-    device: &actors::id::DeviceKey,
+    device: &DeviceKey,
     command: Command,
     (message_id, location): (String, String),
 ) -> Result<HttpResponse, HttpProblem> {

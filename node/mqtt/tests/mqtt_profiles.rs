@@ -222,8 +222,10 @@ fn a_message_without_a_subscription_blocks_no_other_and_keeps_its_order() {
             assert_eq!(plug.downlink().await, format!("cmnd/kitchen/fan {body}"));
         }
         let queued = || bench.fake.state("plug").messages().queue.len();
-        eventually("only the invalid message is left", || queued() == 1).await;
-        assert!(bench.fake.state("plug").messages().dead.is_empty());
+        eventually("no message is left", || queued() == 0).await;
+        let state = bench.fake.state("plug");
+        let dead = Vec::from_iter(state.messages().dead.iter().map(|it| it.id.to_string()));
+        assert_eq!(dead, ["2"], "the message with a wildcard");
     });
 }
 

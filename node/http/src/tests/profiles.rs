@@ -68,6 +68,22 @@ async fn only_null_removes_the_profile_of_a_device() {
 }
 
 #[actix_web::test]
+async fn a_message_that_the_profile_cannot_render_is_refused() {
+    let server = test_server();
+    let device = r#"{"profile":"tasmota"}"#;
+    server.send_json("PUT", "/devices/a", device).await.expect(201);
+    for (properties, status, text) in [
+        (json!({}), 400, "needs --name"),
+        (json!({"hf-name": "#"}), 400, "cannot take this name"),
+        (json!({"hf-name": "POWER"}), 201, "queued"),
+    ] {
+        let message = json!({"payload": 1, "properties": properties}).to_string();
+        let response = server.send_json("POST", "/devices/a/messages", &message).await;
+        assert!(response.expect(status).text.contains(text), "{message}");
+    }
+}
+
+#[actix_web::test]
 async fn a_profile_that_devices_have_is_deleted_only_by_force() {
     let server = test_server();
     for name in ["plug", "unused"] {

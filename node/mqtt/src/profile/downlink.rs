@@ -72,7 +72,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
                     MessageRendering::Wait(format!("the device is not subscribed to {topic}"))
                 }
             },
-            Err(error) => MessageRendering::Wait(error.to_string()),
+            Err(error @ DownlinkError::Unbound(_)) => MessageRendering::Wait(error.to_string()),
+            Err(error) => MessageRendering::Reject(error.to_string()),
         })
     }
 
