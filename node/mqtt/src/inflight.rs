@@ -312,8 +312,12 @@ impl InFlightQueue {
 
     /// The admitted QoS 0 publishes that have no outcome yet.
     pub fn unconfirmed_qos0(&self) -> usize {
+        use CompletionAction::{Nothing, Recorded, Sampled, TwinReported};
         let is_pending = |entry: &&InFlightEntry| !matches!(entry.state, InFlightState::Done(_));
-        let is_qos0 = |entry: &&InFlightEntry| entry.bytes > 0 && entry.after.publish_id().is_none();
+        let is_qos0 = |entry: &&InFlightEntry| {
+            let is_publish = matches!(entry.after, Nothing | Sampled(_) | Recorded(_) | TwinReported { .. });
+            is_publish && entry.bytes > 0 && entry.after.publish_id().is_none()
+        };
         self.entries.iter().filter(is_pending).filter(is_qos0).count()
     }
 

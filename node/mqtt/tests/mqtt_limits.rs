@@ -84,13 +84,14 @@ fn qos0_that_a_closing_connection_loses_is_counted() {
         ..MqttLimits::default()
     };
     with_gateway(limits, |bench| async move {
-        let mut lamp = Client5::connected(&bench, "lamp").await;
+        bench.fake.tenant("acme", true);
+        let (mut lamp, _) = Client5::open(&bench, "lamp", |it| it.username = Some("lamp@acme".into())).await;
         bench.fake.hold();
         for _ in 0..500 {
             lamp.publish(0, "devices/lamp/telemetry", "zero").await;
         }
         eventually("the window is full", || bench.fake.held() == 16).await;
-        bench.fake.tenant("default", false);
+        bench.fake.tenant("acme", false);
         eventually("every publish is counted", || {
             dropped("unconfirmed") >= before[0] + 16 && dropped("connection_closed") >= before[1] + 484
         })
