@@ -98,8 +98,9 @@ impl ConnectAttempt<'_> {
             return Ok(false);
         };
         Ok(DeviceId::parse(&self.request.client_id).is_ok()
-            && self.find(&login).await?.is_some()
-            && !self.is_client_id_registered(login.tenant).await?)
+            && self.check_not_redirected(login.tenant).is_ok()
+            && !self.is_client_id_registered(login.tenant).await?
+            && self.find(&login).await?.is_some())
     }
 
     /// Released versions ignore the tenant in `{name}@{tenant}` unless the name is the client id, so a device with a
