@@ -9,6 +9,7 @@ pub mod api;
 pub mod audit;
 mod background;
 pub mod catalog;
+pub mod child_ids;
 mod clock;
 pub mod config;
 pub mod data_keys;

@@ -175,14 +175,18 @@ def edge(cloud: Stamp, spare: Stamp) -> None:
     site.proxy.is_plugged = True
     eventually("the child reaches upstream", lambda: bodies(cloud, "lamp", "acme") == [{"n": 0}, {"n": 2}])
     assert site.api("GET", "devices/lamp")["gateway"] == "bridge" and bodies(cloud, "meter", "acme") == [1]
-    # The edge parks what belongs to a device that is not its own.
+    # A name that is taken upstream gets the gateway as a prefix, also on the edge.
+    eventually("the child has another id", lambda: site.has("bridge.taken") and not site.has("taken"))
+    eventually("its backlog follows it", lambda: bodies(cloud, "bridge.taken", "acme") == [{"n": 1}])
     assert site.api("GET", "devices/taken")["gateway"] is None and not bodies(cloud, "taken", "acme")
-    eventually("the records are parked", lambda: site.local()["parked"])
 
     eventually("the token has moved", lambda: spare.request("GET", "/api/v1/devices/bridge")["login_type"] == "token")
     assert login(spare, "", SECRET, "z2m") == REFUSED
     publish(spare, "", TOKEN, "zigbee2mqtt/switch", {"n": 3})
     eventually("a child of a connected edge arrives", lambda: bodies(cloud, "switch", "acme") == [{"n": 3}])
+    publish(spare, "", TOKEN, "zigbee2mqtt/taken", {"n": 4})
+    eventually("the child keeps its id", lambda: bodies(cloud, "bridge.taken", "acme") == [{"n": 1}, {"n": 4}])
+    assert not site.local()["parked"]
     site.api("PATCH", "devices/lamp/twin/tags", {"room": "hall"})
     eventually("the child is mirrored", lambda: spare.request("GET", "/api/v1/devices/lamp/twin")["tags"])
     site.api("DELETE", "devices/lamp")

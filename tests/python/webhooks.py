@@ -107,7 +107,12 @@ def assert_replayed(cluster: Stamp) -> None:
 
 def nothing_is_lost_or_taken_over(cluster: Stamp) -> None:
     api(cluster, "PUT", "devices/pump", {})
-    unmappable = [chirpstack_event(4, "pump"), chirpstack_event(4, "soil-1"), b"\x0a\x24protobuf", {"no": "sensor"}]
+    for name in ("pump", "soil-1"):
+        answers = [post(cluster, "lorawan?event=up", chirpstack_event(4, name)) for _ in range(2)]
+        assert [(status, it["device"]) for status, it in answers] == [(it, f"lorawan.{name}") for it in (201, 200)]
+    events = [chirpstack_event(4, "pump", queueItemId=item) for item in ("a", "b", "b")]
+    assert [post(cluster, "lorawan?event=ack", it)[0] for it in events] == [201, 201, 200]
+    unmappable = [b"\x0a\x24protobuf", {"no": "sensor"}]
     for body in unmappable:
         status, answer = post(cluster, "lorawan?event=up", body)
         assert (status, answer["device"]) == (201, "lorawan") and answer["warning"], answer

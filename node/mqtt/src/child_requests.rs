@@ -152,6 +152,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
     }
 
     pub(super) fn children(&mut self) -> &mut GatewayChildren {
+        let follows_renames = self.registers_children();
         self.children.get_or_insert_with(|| {
             let open = OpenSession {
                 gateway: self.shared.devices.gateway(),
@@ -167,7 +168,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
                 model: None,
             };
             let (mailbox, open) = (&self.session.mailbox, (open, self.profile.is_some()));
-            Box::new(GatewayChildren::new(&self.shared, mailbox, &self.key, open))
+            let mut children = Box::new(GatewayChildren::new(&self.shared, mailbox, &self.key, open));
+            children.follows_renames = follows_renames;
+            children
         })
     }
 

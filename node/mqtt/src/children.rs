@@ -50,6 +50,8 @@ pub struct GatewayChildren {
     open: OpenSession,
     /// A profile translates the topics, so the children share the gateway device's subscriptions.
     is_translated: bool,
+    /// The profile registers children, so one that is removed may continue under its qualified ID.
+    pub follows_renames: bool,
     channels: HashMap<DeviceId, SessionChannel>,
     children: HashMap<SessionChannel, GatewayChild>,
     /// Channels with pending or scheduled work.
@@ -70,6 +72,8 @@ struct GatewayChild {
     shared: Arc<GatewayContext>,
     mailbox: Arc<ConnectionMailbox>,
     key: DeviceKey,
+    /// The ID that the channel had before, until a session shows that the child has the new one.
+    former_id: Option<DeviceId>,
     session: ChildSessionState,
     inflight: InFlightQueue,
     subscriptions: Vec<SessionSubscription>,
@@ -120,6 +124,7 @@ impl GatewayChildren {
             gateway: gateway.clone(),
             open,
             is_translated,
+            follows_renames: false,
             channels: HashMap::new(),
             children: HashMap::new(),
             busy: BTreeSet::new(),
@@ -223,11 +228,14 @@ impl GatewayChildren {
         let Some(child) = self.children.get_mut(&channel) else {
             return;
         };
+        let had_session = matches!(child.session, ChildSessionState::Open(_));
         child.abandon_session(taken_over, now);
         self.busy.insert(channel);
         if child.inflight.is_empty() && !taken_over {
             self.rejected.push((device.clone(), None));
-            self.remove(channel);
+            if !(had_session && self.try_qualified_id(channel)) {
+                self.remove(channel);
+            }
         }
     }
 
@@ -332,10 +340,7 @@ impl GatewayChildren {
         match response.number {
             OPENING => {
                 if let Err(refusal) = child.opened(response.result, now) {
-                    let settled = child.reject_all(&refusal);
-                    self.rejected.push((child.key.device.clone(), Some(refusal)));
-                    self.remove(channel);
-                    return Ok(settled);
+                    return Ok(self.on_open_refused(channel, refusal));
                 }
                 return Ok(child.finished());
             }
@@ -370,6 +375,24 @@ impl GatewayChildren {
             Err(end) => Err(end),
         }
     }
+
+    /// Rejects the child's requests, unless they can continue under another ID.
+    fn on_open_refused(&mut self, channel: SessionChannel, refusal: Refusal) -> Vec<ChildOutcome> {
+        let is_gone = matches!(refusal, Refusal::NotRegistered | Refusal::NotGateway { .. });
+        if is_gone && self.try_qualified_id(channel) {
+            return Vec::new();
+        }
+        let mut settled = Vec::new();
+        let child = self.children.get_mut(&channel);
+        // The gateway device has not asked for a qualified ID that was only tried.
+        if let Some(child) = child.filter(|it| it.former_id.is_none() || !it.inflight.is_empty()) {
+            settled = child.reject_all(&refusal);
+            let id = child.former_id.take().unwrap_or_else(|| child.key.device.clone());
+            self.rejected.push((id, Some(refusal)));
+        }
+        self.remove(channel);
+        settled
+    }
 }
 
 impl GatewayChild {
@@ -387,6 +410,7 @@ impl GatewayChild {
             shared: shared.clone(),
             mailbox: mailbox.clone(),
             key,
+            former_id: None,
             session: ChildSessionState::Idle,
             inflight: InFlightQueue::new(0, pause),
             subscriptions: Vec::new(),
@@ -575,7 +599,7 @@ impl GatewayChild {
                     subscriptions,
                 });
         }
-        self.was_open = true;
+        (self.was_open, self.former_id) = (true, None);
     }
 
     fn announced(&mut self, result: CallResult, now: Instant) -> Result<(), DisconnectCause> {

@@ -105,6 +105,8 @@ pub enum InFlightOutcome {
     Local(PublishAckReason),
     /// A twin request that the gateway rejected, with status and reason.
     LocalTwin(u16, String),
+    /// A patch was refused for this reason, and is stored as telemetry.
+    StoredInstead(Refusal),
     /// `Ok`, or the rejection of a read.
     Device(CallResult),
 }
@@ -121,6 +123,7 @@ enum InFlightState {
 struct InFlightEntry {
     /// The wait for capacity before `since`.
     held_ms: u32,
+    fallback: Option<Box<fallback::PatchFallback>>,
     /// `None` if the gateway decides the outcome.
     command: Option<Command>,
     /// 0 for reads.
@@ -259,6 +262,7 @@ impl InFlightQueue {
         };
         self.append(InFlightEntry {
             held_ms: 0,
+            fallback: None,
             command: Some(command(fence)),
             ordinal,
             state: InFlightState::Waiting,
@@ -273,6 +277,7 @@ impl InFlightQueue {
     pub fn push_read(&mut self, after: CompletionAction, command: Command, now: Instant) {
         self.append(InFlightEntry {
             held_ms: 0,
+            fallback: None,
             command: Some(command),
             ordinal: 0,
             state: InFlightState::Waiting,
@@ -287,6 +292,7 @@ impl InFlightQueue {
     pub fn push_local(&mut self, after: CompletionAction, outcome: InFlightOutcome, now: Instant) {
         self.append(InFlightEntry {
             held_ms: 0,
+            fallback: None,
             command: None,
             ordinal: 0,
             state: InFlightState::Done(outcome),
@@ -394,6 +400,7 @@ impl InFlightQueue {
                 self.probing = false;
                 self.window = self.window.saturating_add(1);
                 self.entries[offset].state = InFlightState::Done(InFlightOutcome::Device(result));
+                self.start_fallback(offset);
                 return Ok(());
             }
             Err(error) => error,
@@ -505,7 +512,10 @@ impl InFlightQueue {
         Some(FinishedCommand {
             number: self.first - 1,
             after: entry.after,
-            outcome,
+            outcome: match entry.fallback {
+                Some(fallback) => fallback.conclude(outcome),
+                None => outcome,
+            },
             since: entry.since,
             held: Duration::from_millis(entry.held_ms.into()),
             bytes: entry.bytes,
@@ -532,6 +542,7 @@ impl InFlightQueue {
 }
 
 mod delegated;
+mod fallback;
 pub mod rejections;
 #[cfg(test)]
 mod tests;

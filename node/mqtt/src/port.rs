@@ -73,13 +73,13 @@ pub trait DevicePort: Send + Sync + 'static {
     fn definitions(&self) -> watch::Receiver<Arc<Definitions>> {
         watch::channel(Arc::default()).1
     }
-    /// Registers `child` under `gateway` within the tenant's quota. An existing device is not changed.
-    fn register_child<'a>(
+    /// The id of the gateway's child with this name, which is registered if necessary. No other device is changed.
+    fn resolve_child<'a>(
         &'a self,
         gateway: &'a DeviceKey,
-        child: &'a DeviceId,
+        name: &'a DeviceId,
         by: AuditOrigin,
-    ) -> BoxFuture<'a, Result<(), CallError>>;
+    ) -> BoxFuture<'a, Result<DeviceId, CallError>>;
     /// The devices whose gateway this is.
     fn children_of<'a>(&'a self, gateway: &'a DeviceKey) -> BoxFuture<'a, Result<Vec<DeviceId>, CallError>>;
     /// Meters the tenant's usage of this node and enforces its rate limit.
@@ -176,16 +176,19 @@ impl DevicePort for cluster::Cluster {
     fn definitions(&self) -> watch::Receiver<Arc<Definitions>> {
         cluster::Cluster::definitions(self)
     }
-    fn register_child<'a>(
+    fn resolve_child<'a>(
         &'a self,
         gateway: &'a DeviceKey,
-        child: &'a DeviceId,
+        name: &'a DeviceId,
         by: AuditOrigin,
-    ) -> BoxFuture<'a, Result<(), CallError>> {
-        Box::pin(async move {
-            let registered = cluster::Cluster::register_child(self, gateway, child, by, CHILDREN_DEADLINE);
-            registered.await.map(drop)
-        })
+    ) -> BoxFuture<'a, Result<DeviceId, CallError>> {
+        Box::pin(cluster::Cluster::resolve_child(
+            self,
+            gateway,
+            name,
+            by,
+            CHILDREN_DEADLINE,
+        ))
     }
     fn children_of<'a>(&'a self, gateway: &'a DeviceKey) -> BoxFuture<'a, Result<Vec<DeviceId>, CallError>> {
         Box::pin(async move {

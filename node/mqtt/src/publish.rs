@@ -367,6 +367,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
             InFlightOutcome::Local(reason) => (*reason, None),
             InFlightOutcome::LocalTwin(TOO_MANY_REQUESTS, _) => (PublishAckReason::QuotaExceeded, None),
             InFlightOutcome::LocalTwin(..) => (PublishAckReason::PayloadFormatInvalid, None),
+            InFlightOutcome::StoredInstead(_) => (PublishAckReason::Success, Some(metrics::SUCCESS)),
             InFlightOutcome::Device(_) => match refusal_of(outcome) {
                 Some(refusal) => (reasons::puback(refusal), Some(refusal_label(refusal))),
                 None => (PublishAckReason::Success, Some(metrics::SUCCESS)),

@@ -243,6 +243,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         let result = match (&outcome, refusal_of(&outcome)) {
             (_, Some(refusal)) => TwinOutcome::Refused(reasons::twin_status(refusal), self.dialect.rejection(refusal)),
             (InFlightOutcome::LocalTwin(status, detail), _) => TwinOutcome::Refused(*status, detail.clone()),
+            (InFlightOutcome::StoredInstead(refusal), _) => {
+                self.count_fallback("patch");
+                TwinOutcome::Refused(reasons::twin_status(refusal), self.dialect.rejection(refusal))
+            }
             (InFlightOutcome::Device(Ok(reply)), _) => TwinOutcome::Reported(match &reply.answer {
                 CommandResponse::TwinUpdated { versions, .. } => Some(versions[TwinSection::Reported as usize]),
                 // A duplicate of an update that was already applied.

@@ -5,7 +5,7 @@ use actors::device::{Command, Precondition, RegistrationStatus};
 use node_mqtt::MqttLimits;
 use rmqtt_codec::types::QoS;
 
-use crate::mqtt_support::profiles::{put_profile, register_with_profile, send_named, stored};
+use crate::mqtt_support::profiles::{put_profile, register_with_profile, reported, send_named, stored};
 use crate::mqtt_support::{
     child_of_hub, eventually, merge_desired, with_gateway, Client5, CommandFault, GatewayFixture,
 };
@@ -16,6 +16,10 @@ children = "register"
 [[publish]]
 topic = "z/{child}/availability"
 to = "presence"
+
+[[publish]]
+topic = "z/{child}/state"
+to = "reported"
 
 [[publish]]
 topic = "z/{child}"
@@ -86,13 +90,71 @@ fn an_existing_device_is_never_taken_over() {
             hub.publish_accepted(topic, body).await;
         }
         assert_eq!(bench.fake.state("lamp"), before);
-        let kept = [
-            "z/lamp 1 !",
-            "z/lamp/availability offline !",
-            "z/lamp/availability online !",
-        ];
-        assert_eq!(stored(&bench, "hub"), kept);
+        assert_eq!(bench.fake.bodies("hub.lamp"), ["1"]);
+        assert!(is_online(&bench, "hub.lamp") && stored(&bench, "hub").is_empty());
+        send_named(&bench, "hub.lamp", ("set", "2"));
+        assert_eq!(hub.downlink().await, "z/lamp/set 2");
         lamp.expect_silence().await;
+    });
+}
+
+#[test]
+fn names_that_resemble_other_ids_have_their_own_children() {
+    with_hub(10, |bench| async move {
+        bench.fake.operate("a", Command::register()).unwrap();
+        let mut hub = subscribed_hub(&bench).await;
+        for (name, id) in [("a", "hub.a"), ("hub.a", "hub.hub.a"), ("hub", "hub.hub")] {
+            hub.publish_accepted(&format!("z/{name}"), name).await;
+            assert_eq!(bench.fake.bodies(id), [name]);
+            send_named(&bench, id, ("set", "1"));
+            assert_eq!(hub.downlink().await, format!("z/{name}/set 1"));
+        }
+    });
+}
+
+#[test]
+fn a_child_that_an_edge_replaces_loses_no_reading_and_no_command() {
+    with_hub(10, |bench| async move {
+        let mut hub = subscribed_hub(&bench).await;
+        for name in ["busy", "quiet"] {
+            hub.publish_accepted(&format!("z/{name}"), "1").await;
+            child_of_hub(&bench, &format!("hub.{name}"), RegistrationStatus::Enabled);
+        }
+        let condition = Precondition::None;
+        // The connection learns of it only from the response to its next publish.
+        bench.fake.operate_silently("busy", Command::DeleteDevice { condition });
+        for body in ["2", "3"] {
+            hub.publish_accepted("z/busy", body).await;
+        }
+        assert_eq!(bench.fake.bodies("hub.busy"), ["2", "3"]);
+        bench
+            .fake
+            .operate("quiet", Command::DeleteDevice { condition })
+            .unwrap();
+        send_named(&bench, "hub.quiet", ("set", "4"));
+        assert_eq!(hub.downlink().await, "z/quiet/set 4");
+    });
+}
+
+#[test]
+fn a_patch_that_overflows_the_twin_is_stored_once_as_telemetry() {
+    with_hub(10, |bench| async move {
+        put_profile(
+            &bench,
+            &format!("{BRIDGE}\n[[publish]]\ntopic = \"state\"\nto = \"reported\"\n"),
+        );
+        let mut hub = Client5::connected(&bench, "hub").await;
+        let patch = |key: &str| format!(r#"{{"{key}":"{}"}}"#, "x".repeat(20_000));
+        for (topic, id) in [("state", "hub"), ("z/a/state", "a")] {
+            hub.publish_accepted(topic, &patch("first")).await;
+            bench
+                .fake
+                .fail_next([CommandFault::UnknownCommitted, CommandFault::UnknownCommitted]);
+            hub.publish_accepted(topic, &patch("second")).await;
+            assert_eq!(stored(&bench, id), [format!("{topic} {} !", patch("second"))]);
+            assert_eq!(reported(&bench, id), patch("first"));
+        }
+        assert!(bench.fake.state("hub").rejections.is_none());
     });
 }
 

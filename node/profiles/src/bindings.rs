@@ -1,13 +1,21 @@
 //! The topic variables of a connection, such as `{base}`, which address its downlinks.
 
+use actors::id::DeviceId;
+
 /// Maximum number of session variables of a profile.
 pub const SESSION_VARIABLES_MAX: usize = 8;
 const VALUE_BYTES_MAX: usize = 256;
+/// The topic variable that names a twin, like the thing name of an AWS shadow.
+pub const THING: &str = "thing";
+/// Keeps the thing name of the device's own twin across connections. No topic can have a variable with this name.
+const OWN_THING: &str = "own-thing";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Bindings {
     values: Vec<BoundVariable>,
     is_changed: bool,
+    /// The connected device.
+    device: Option<DeviceId>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,6 +37,13 @@ pub enum BindingSource {
 }
 
 impl Bindings {
+    pub fn of_device(device: &DeviceId) -> Self {
+        Self {
+            device: Some(device.clone()),
+            ..Self::default()
+        }
+    }
+
     /// Adds the values of an earlier connection for the variables that are not bound.
     pub fn restore(&mut self, stored: &[(String, String)]) {
         let was_changed = self.is_changed;
@@ -54,7 +69,30 @@ impl Bindings {
         (bound.source >= source).then_some(bound.value.as_str())
     }
 
+    /// Whether `thing` names the device's own twin. The first name that is used for the twin does, until the device
+    /// uses its ID.
+    pub(crate) fn claim_thing(&mut self, thing: &str) -> bool {
+        let device = self.device.as_ref().map(DeviceId::as_str);
+        let own = self.get(OWN_THING, BindingSource::Stored);
+        if own == Some(thing) {
+            return true;
+        }
+        let has_used_id = device.is_some() && self.get(THING, BindingSource::Stored) == device;
+        if device != Some(thing) && (own.is_some() || has_used_id) {
+            return false;
+        }
+        self.values.retain(|it| it.name != THING && it.name != OWN_THING);
+        self.bind(OWN_THING, thing, BindingSource::Publish);
+        self.bind(THING, thing, BindingSource::Publish);
+        self.get(OWN_THING, BindingSource::Stored).is_some()
+    }
+
     pub(crate) fn bind(&mut self, name: &str, value: &str, source: BindingSource) {
+        // The downlinks of the twin must not go to the topics of another thing.
+        let own = || self.get(OWN_THING, BindingSource::Stored);
+        if name == THING && own().is_some_and(|own| own != value) {
+            return;
+        }
         if self.get(name, source).is_some() || value.len() > VALUE_BYTES_MAX || value.contains(['+', '#']) {
             return;
         }

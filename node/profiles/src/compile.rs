@@ -137,7 +137,7 @@ impl PublishEntry {
         self.rid.is_some() || self.topics.iter().all(|topic| topic.has("rid"))
     }
 
-    fn names_child(&self) -> bool {
+    pub(crate) fn names_child(&self) -> bool {
         self.child.is_some() || self.topics.iter().any(|topic| topic.has("child"))
     }
 }

@@ -66,17 +66,20 @@ impl Expression {
 
     /// The value as JSON. A member of the payload keeps its text, because a parsed number can lose digits.
     pub fn json_value(&self, publish: &MatchedPublish<'_>) -> String {
-        let as_written = |steps: &[String]| {
-            let mut json = std::str::from_utf8(trimmed(publish.payload)).ok()?;
-            for step in steps {
-                let members: BTreeMap<String, &RawValue> = serde_json::from_str(json).ok()?;
-                json = members.get(step).copied()?.get();
-            }
-            Some(json.to_owned())
-        };
-        let path = self.expr.unit_source().and_then(FieldPath::body_path);
-        let written = path.filter(|steps| !steps.is_empty()).and_then(as_written);
+        let written = self.as_written(publish).map(str::to_owned);
         written.unwrap_or_else(|| self.value(publish).to_json())
+    }
+
+    /// The text of the value, if it is a member of the payload.
+    pub fn as_written<'a>(&self, publish: &MatchedPublish<'a>) -> Option<&'a str> {
+        let path = self.expr.unit_source().and_then(FieldPath::body_path);
+        let steps = path.filter(|steps| !steps.is_empty())?;
+        let mut json = std::str::from_utf8(trimmed(publish.payload)).ok()?;
+        for step in steps {
+            let members: BTreeMap<String, &RawValue> = serde_json::from_str(json).ok()?;
+            json = members.get(step).copied()?.get();
+        }
+        Some(json)
     }
 
     /// The value if it is a number or text that is not empty.

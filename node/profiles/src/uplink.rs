@@ -9,10 +9,11 @@ use actors::event_time::{TimeError, TimeSource};
 use actors::expr::{ExprValue, FieldPath, NameRoot};
 use actors::id::DeviceId;
 use actors::time::Timestamp;
+use actors::wire::text::quoted;
 use actors::wire::topic::RID_LEN_MAX;
 use serde::de::IgnoredAny;
 
-use crate::bindings::BindingSource;
+use crate::bindings::{BindingSource, THING};
 use crate::expression::{parse_payload, trimmed, Expression, MatchedPublish};
 use crate::{child_id, stream_name, Bindings, PendingReply, Profile, PublishDestination, PublishEntry, TOPIC_PROPERTY};
 
@@ -41,6 +42,8 @@ pub enum UplinkAction {
     Reported {
         patch: String,
         if_version: Option<u64>,
+        /// All reported properties are removed first.
+        clears: bool,
     },
     TwinGet,
     /// `payload` is JSON.
@@ -67,7 +70,7 @@ pub struct TelemetryFields {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UplinkProblem {
-    /// For metrics: `payload`, `child`, `time`, `message_id` or `rid`.
+    /// For metrics: `payload`, `child`, `time`, `message_id`, `rid` or `thing`.
     pub label: &'static str,
     pub detail: String,
 }
@@ -106,14 +109,15 @@ impl Profile {
                 problem: None,
             };
         };
+        let entry = &self.entries[index];
+        let is_own = entry.check_thing(&publish, bindings);
         for (name, value) in publish.variables() {
-            if self.session_variables.iter().any(|kept| kept == name) {
+            if is_own.is_ok() && self.session_variables.iter().any(|kept| kept == name) {
                 bindings.bind(name, value, BindingSource::Publish);
             }
         }
-        let entry = &self.entries[index];
         let (mut child, mut problem) = (None, None);
-        let action = entry.child(&publish).and_then(|id| {
+        let action = is_own.and_then(|()| entry.child(&publish)).and_then(|id| {
             child = id;
             entry.action(&publish, child.is_some(), &mut problem)
         });
@@ -173,6 +177,22 @@ impl PublishEntry {
         text_of(self.rid.as_ref(), "rid", publish).filter(|rid| rid.len() <= RID_LEN_MAX)
     }
 
+    /// Fails for a request that would act on the connected device's twin, but names another one.
+    fn check_thing(&self, publish: &MatchedPublish<'_>, bindings: &mut Bindings) -> Result<(), UplinkProblem> {
+        let is_request = matches!(self.to, PublishDestination::Reported | PublishDestination::TwinGet);
+        let thing = publish.variable(THING).filter(|_| is_request && !self.names_child());
+        match thing.filter(|thing| !bindings.claim_thing(thing)) {
+            None => Ok(()),
+            Some(thing) => {
+                let detail = format!("this device has a shadow with another name than {}", quoted(thing));
+                Err(problem(
+                    "thing",
+                    format!("{detail}; connect each thing as its own device"),
+                ))
+            }
+        }
+    }
+
     fn child(&self, publish: &MatchedPublish<'_>) -> Result<Option<DeviceId>, UplinkProblem> {
         let id = match (&self.child, publish.variable("child")) {
             _ if self.to == PublishDestination::Ignore => return Ok(None),
@@ -202,10 +222,15 @@ impl PublishEntry {
                     .map_err(|it| *partial = Some(it))
                     .unwrap_or(None),
             }),
-            PublishDestination::Reported => UplinkAction::Reported {
-                patch: self.patch(publish)?,
-                if_version: integer_of(self.if_version.as_ref(), publish)?,
-            },
+            PublishDestination::Reported => {
+                let select = self.select.as_ref().filter(|_| publish.variable(THING).is_some());
+                let clears = select.is_some_and(|it| it.as_written(publish) == Some("null"));
+                UplinkAction::Reported {
+                    patch: if clears { "{}".to_owned() } else { self.patch(publish)? },
+                    if_version: integer_of(self.if_version.as_ref(), publish)?,
+                    clears,
+                }
+            }
             PublishDestination::TwinGet => UplinkAction::TwinGet,
             PublishDestination::MethodResponse => UplinkAction::MethodResponse {
                 rid: self

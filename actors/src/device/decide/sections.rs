@@ -1,8 +1,8 @@
 //! Decisions for twin writes. All writes of one command are applied atomically.
 
 use super::DecisionContext;
-use crate::device::twin::apply_write;
-use crate::device::{Event, Refusal, SectionWrite, TwinMatch, TwinSection, TwinSectionChanged, WriteOrigin};
+use crate::device::twin::{apply_write, with_model_of};
+use crate::device::{Event, Refusal, SectionWrite, TwinMatch, TwinSection, TwinSectionChanged, WriteMode, WriteOrigin};
 
 impl DecisionContext<'_> {
     pub(super) fn update_twin(
@@ -29,6 +29,10 @@ impl DecisionContext<'_> {
             let stored = self.state.twin.section(section);
             let extended = self.module_write(write);
             let json = apply_write(stored.json.as_deref(), extended.as_ref().unwrap_or(write), self.policy)?;
+            // A device that replaces its reported properties keeps its model.
+            let is_replaced = section == TwinSection::Reported && write.mode == WriteMode::Replace;
+            let replaced = stored.json.as_deref().filter(|_| is_replaced);
+            let json = replaced.and_then(|old| with_model_of(old, &json)).unwrap_or(json);
             if section == TwinSection::Desired && *origin == WriteOrigin::Operator {
                 self.check_managed_unchanged(&json)?;
             }

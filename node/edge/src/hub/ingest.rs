@@ -1,6 +1,6 @@
 //! Stores an upload: divides its records by device, and sends them to the device actors in order.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use actors::device::{CommandResponse, DeviceState, Refusal};
 use actors::edge::{EdgeCommand, EdgeQueue, EdgeRecord, RecordBody, RecordOffer, RecordUpload, SentRule, StateRecord};
@@ -8,13 +8,16 @@ use actors::id::{DeviceId, DeviceKey};
 use actors::ports::CallError;
 use actors::time::Timestamp;
 use actors::wire::codec;
+use cluster::api::digest_of;
 use cluster::quota::billable_messages;
 use futures::{stream, StreamExt};
 
 use super::erasure_filter::{ErasureFilter, UploadClock};
 use super::sent::{earliest_record, sent_to};
 use super::EdgeHub;
-use crate::protocol::{EdgeError, Offer, OfferResponse, RefusalReason, UploadResponse, UploadRow, EARLIEST};
+use crate::protocol::{
+    EdgeError, Offer, OfferResponse, RecordLane, RefusalReason, UploadResponse, UploadRow, EARLIEST,
+};
 use crate::{millis, Result, DEADLINE};
 
 /// The runs of an upload are stored one after the other. The edge sends the remaining ones again.
@@ -37,12 +40,16 @@ struct DecodedRecord {
     size: usize,
 }
 
+type DeviceRecords = BTreeMap<DeviceId, Vec<DecodedRecord>>;
+
 /// What applies to all records of one run in one queue.
 #[derive(Clone, Copy)]
 struct RunContext<'a> {
     edge: &'a DeviceKey,
     queue: EdgeQueue,
     run: u64,
+    /// Selects the device's upload cursor.
+    cursor_run: u64,
     rules: &'a [SentRule],
     settled_at: Option<Timestamp>,
     retained_from: u64,
@@ -119,22 +126,19 @@ impl EdgeHub {
                 edge,
                 queue,
                 run: rows[0].row.run,
+                cursor_run: rows[0].row.run,
                 rules: sent_to(state).map_or(&[][..], |sent| &sent.rules),
                 settled_at,
                 retained_from: offer.retained_from[queue as usize],
                 erasures: &erasures,
                 clock,
             };
-            let devices = by_device(rows, &mut response.invalid).into_iter();
-            let devices =
-                Vec::from_iter(devices.map(|(id, records)| (held.contains(&(id.clone(), queue)), id, records)));
-            let calls = stream::iter(devices).map(|(is_held, device, records)| async move {
-                let key = DeviceKey::new(edge.tenant, device);
-                let outcome = self.store_device(context, (&key, is_held), records).await;
-                outcome.map(|outcome| ((key.device, queue), outcome))
-            });
-            let mut calls = calls.buffer_unordered(DEVICE_CONCURRENCY);
-            while let Some((lane, outcome)) = calls.next().await.transpose()? {
+            let mut outcomes = Vec::new();
+            for devices in in_order_of_renaming(by_device(rows, &mut response.invalid)) {
+                outcomes.extend(self.store_devices(context, (rows, devices), &held).await?);
+            }
+            for (device, outcome) in outcomes {
+                let lane = (device, queue);
                 response.invalid += outcome.invalid;
                 response
                     .erased
@@ -172,6 +176,77 @@ impl EdgeHub {
             true
         };
         rows.iter().take_while(is_admitted).count()
+    }
+
+    /// `devices` has records of `rows`. The outcomes are under the ids that the edge has used.
+    async fn store_devices(
+        &self,
+        context: RunContext<'_>,
+        (rows, devices): (&[UploadRow], DeviceRecords),
+        held: &BTreeSet<RecordLane>,
+    ) -> Result<Vec<(DeviceId, DeviceOutcome)>> {
+        let mut calls = Vec::new();
+        for (device, records) in devices {
+            let is_held = held.contains(&(device.clone(), context.queue));
+            calls.push(self.store_unless_renamed(context, (device, is_held), records));
+        }
+        let mut calls = stream::iter(calls).buffer_unordered(DEVICE_CONCURRENCY);
+        let (mut outcomes, mut renamed) = (Vec::new(), Vec::new());
+        while let Some((device, outcome, id)) = calls.next().await.transpose()? {
+            match id {
+                Some(id) => renamed.push((device, id)),
+                None => outcomes.push((device, outcome)),
+            }
+        }
+        if renamed.is_empty() {
+            return Ok(outcomes);
+        }
+        // Decoded again, so that the usual upload needs no copy of its records.
+        let (mut devices, mut calls) = (by_device(rows, &mut 0), Vec::new());
+        for (name, id) in renamed {
+            let records = devices.remove(&name).unwrap_or_default();
+            let is_held = held.contains(&(name.clone(), context.queue));
+            calls.push(self.store_renamed(context, (name, is_held), id, records));
+        }
+        let mut calls = stream::iter(calls).buffer_unordered(DEVICE_CONCURRENCY);
+        while let Some(outcome) = calls.next().await.transpose()? {
+            outcomes.push(outcome);
+        }
+        Ok(outcomes)
+    }
+
+    /// Also returns the id of a child that was renamed. Nothing is stored then, and the outcome does not apply.
+    async fn store_unless_renamed(
+        &self,
+        context: RunContext<'_>,
+        (device, is_held): (DeviceId, bool),
+        records: Vec<DecodedRecord>,
+    ) -> Result<(DeviceId, DeviceOutcome, Option<DeviceId>)> {
+        let key = DeviceKey::new(context.edge.tenant, device);
+        let outcome = self.store_device(context, (&key, is_held), records).await?;
+        let id = if outcome.refused.is_some() || !outcome.erased.is_empty() {
+            Box::pin(self.renamed_child(context.edge, &key.device)).await?
+        } else {
+            None
+        };
+        Ok((key.device, outcome, id))
+    }
+
+    /// The records have their own cursor. Later ones under `id` may overtake them if they are parked.
+    async fn store_renamed(
+        &self,
+        context: RunContext<'_>,
+        (name, is_held): (DeviceId, bool),
+        id: DeviceId,
+        records: Vec<DecodedRecord>,
+    ) -> Result<(DeviceId, DeviceOutcome)> {
+        let key = DeviceKey::new(context.edge.tenant, id);
+        let context = RunContext {
+            cursor_run: digest_of(&context.run),
+            ..context
+        };
+        let outcome = self.store_device(context, (&key, is_held), records).await?;
+        Ok((name, outcome))
     }
 
     /// A command is sent only after the previous one has committed, because the device's cursor would skip an earlier
@@ -259,7 +334,7 @@ impl EdgeHub {
 }
 
 /// Adds the records that are malformed or in the wrong queue to `invalid`.
-fn by_device(rows: &[UploadRow], invalid: &mut u64) -> BTreeMap<DeviceId, Vec<DecodedRecord>> {
+fn by_device(rows: &[UploadRow], invalid: &mut u64) -> DeviceRecords {
     let mut devices = BTreeMap::<_, Vec<_>>::new();
     for upload in rows {
         let is_state = upload.queue == EdgeQueue::State;
@@ -282,6 +357,16 @@ fn by_device(rows: &[UploadRow], invalid: &mut u64) -> BTreeMap<DeviceId, Vec<De
     devices
 }
 
+/// Separates the records of each `GATEWAY.NAME` from those of `NAME`, which precede them if the child was renamed.
+fn in_order_of_renaming(devices: DeviceRecords) -> [DeviceRecords; 2] {
+    let names = BTreeSet::from_iter(devices.keys().map(|id| id.as_str().to_owned()));
+    let (later, earlier): (DeviceRecords, DeviceRecords) = devices.into_iter().partition(|(id, _)| {
+        let id = id.as_str();
+        id.match_indices('.').any(|(at, _)| names.contains(&id[at + 1..]))
+    });
+    [earlier, later]
+}
+
 fn commands(context: RunContext<'_>, records: Vec<DecodedRecord>) -> Vec<RecordUpload> {
     let (mut uploads, mut size) = (Vec::<RecordUpload>::new(), 0);
     for record in records {
@@ -293,7 +378,7 @@ fn commands(context: RunContext<'_>, records: Vec<DecodedRecord>) -> Vec<RecordU
             uploads.push(RecordUpload {
                 edge: context.edge.device.clone(),
                 queue: context.queue,
-                run: context.run,
+                run: context.cursor_run,
                 records: vec![entry],
             });
         }

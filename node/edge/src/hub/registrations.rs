@@ -3,7 +3,10 @@
 use actors::audit::AuditOrigin;
 use actors::device::{DeviceState, Refusal, RegistrationStatus};
 use actors::id::{DeviceId, DeviceKey};
+use actors::level::Level;
 use actors::ports::CallError;
+use cluster::child_ids;
+use tokio::time::Instant;
 
 use super::EdgeHub;
 use crate::calls::read_state;
@@ -18,7 +21,7 @@ impl EdgeHub {
             let is_enabled = matches!(&state.registration, Some(it) if it.status == RegistrationStatus::Enabled);
             let is_of_edge = state.is_in_scope(&gateway.device, &edge.device);
             if !(child.is_device() && is_enabled && is_of_edge && self.registers_children(&gateway, &state)) {
-                return Ok(false);
+                return Ok(());
             }
             let by = AuditOrigin {
                 who: format!("edge:{}", edge.device),
@@ -26,14 +29,41 @@ impl EdgeHub {
                 what: "register a child".to_owned(),
                 ..AuditOrigin::default()
             };
-            self.cluster.register_child(&gateway, child, by, DEADLINE).await
+            if !child_ids::may_be_plain(&gateway.device, child) {
+                let registered = self.cluster.register_child(&gateway, child, by, DEADLINE).await;
+                return registered.map(drop);
+            }
+            let id = self.cluster.resolve_child(&gateway, child, by, DEADLINE).await?;
+            if id == *child {
+                return Ok(());
+            }
+            let end = Instant::now() + DEADLINE;
+            self.cluster.rename_child(edge, child, id, end).await
         };
         match register.await {
             Err(CallError::Refused(refusal)) if refusal != Refusal::TenantInactive => {
                 tracing::debug!(%gateway, %child, %refusal, "failed to register a child from an edge");
                 Ok(())
             }
-            result => Ok(result.map(drop)?),
+            result => Ok(result?),
+        }
+    }
+
+    /// The id of a child that the edge has registered as `name`, if the name was taken here.
+    pub(super) async fn renamed_child(&self, edge: &DeviceKey, name: &DeviceId) -> Result<Option<DeviceId>> {
+        if self.cluster.level() < Level::PROFILES || !name.is_device() {
+            return Ok(None);
+        }
+        let end = Instant::now() + DEADLINE;
+        let Some(id) = self.cluster.renamed_child(edge, name, end).await? else {
+            return Ok(None);
+        };
+        // The device that has the name may have joined the edge since.
+        let key = DeviceKey::new(edge.tenant, name.clone());
+        match read_state(&self.cluster, &key).await {
+            Ok(state) => Ok((!state.is_in_scope(name, &edge.device)).then_some(id)),
+            Err(CallError::Refused(Refusal::Quarantined)) => Ok(None),
+            Err(error) => Err(error.into()),
         }
     }
 

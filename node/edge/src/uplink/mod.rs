@@ -11,6 +11,7 @@
 //! | `diagnostics` | Collects the faults of rules and the rejected messages for upstream |
 
 mod backoff;
+mod children;
 mod clock_history;
 mod definitions;
 mod diagnostics;

@@ -317,6 +317,7 @@ impl EdgeUplink {
                                 Ok((proposal, None))
                             }
                             FetchResult::OutOfScope => {
+                                Box::pin(self.check_not_renamed(id, state, heads.era)).await?;
                                 self.apply(id, EdgeCommand::Remove).await?;
                                 self.release_login(id, state, None).await.map(|()| (0, None))
                             }
@@ -403,6 +404,7 @@ impl EdgeUplink {
             .await?;
         let (before, state) = (state, call_for_state(&self.cluster, &key, command).await?);
         self.release_login(id, before, state.login()).await?;
+        Box::pin(self.remove_replaced_child(id, &state)).await?;
         if is_disabled {
             self.cluster.reconcile_modules(&key, Instant::now() + DEADLINE).await?;
         }

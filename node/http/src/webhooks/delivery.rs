@@ -7,9 +7,10 @@ use actors::device::{
     check_telemetry, Command, CommandResponse, DeviceView, ProfileSessionCommand, Refusal, RegistrationStatus,
     TelemetryMessage, WriteOrigin,
 };
-use actors::id::DeviceKey;
+use actors::id::{DeviceId, DeviceKey};
 use actors::ports::{CallError, CallReply};
 use cluster::api::digest_of;
+use cluster::child_ids;
 use cluster::quota::billable_messages;
 use node_api::webhooks::WebhookResult;
 use node_base::observe::mqtt::{PROFILE_FALLBACKS, PROFILE_MESSAGES};
@@ -39,14 +40,23 @@ pub(super) async fn deliver(
     })?;
     let profile = node_profile_catalog::find(&context.app.backend.definitions(), gateway.tenant, name)
         .map_err(|error| HttpProblem::new(ProblemKind::Conflict, error.to_string()))?;
+    let uplink = profile.interpret(topic, &message.body, &mut Bindings::default());
     let mut delivery = WebhookDelivery {
         context,
         topic,
-        uplink: profile.interpret(topic, &message.body, &mut Bindings::default()),
-        device: gateway,
+        uplink: uplink.clone(),
+        device: gateway.clone(),
     };
     delivery.select_child(&profile).await?;
-    let (to, reply) = delivery.apply(message).await?;
+    let (to, reply) = match delivery.apply(message.clone()).await {
+        // An edge has just given the child another id.
+        Err(problem) if problem.kind == ProblemKind::DeviceNotFound && delivery.device != gateway => {
+            (delivery.uplink, delivery.device) = (uplink, gateway);
+            delivery.select_child(&profile).await?;
+            delivery.apply(message).await?
+        }
+        result => result?,
+    };
     let (seq, repeated) = match reply.as_ref().map(|reply| &reply.answer) {
         Some(CommandResponse::Telemetry { seq, repeated }) => (Some(*seq).filter(|seq| *seq > 0), *repeated),
         _ => (None, false),
@@ -79,33 +89,48 @@ struct WebhookDelivery<'a> {
 impl WebhookDelivery<'_> {
     /// Registers the child if the profile says so. What concerns any other device stays with the gateway.
     async fn select_child(&mut self, profile: &Profile) -> Result<(), HttpProblem> {
-        let Some(id) = self.uplink.child.take().filter(|id| *id != self.device.device) else {
+        let registers = profile.registers_children();
+        let name = self.uplink.child.take();
+        let Some(name) = name.filter(|name| registers || *name != self.device.device) else {
             return Ok(());
         };
-        let child = DeviceKey::new(self.device.tenant, id);
-        let mut view = read_view(self.context, &child).await?;
-        if view.is_none() && profile.registers_children() {
-            if let Err(refusal) = self.register(&child).await? {
-                self.keep_with_gateway(&child, &format!("failed to register it: {refusal}"));
-                return Ok(());
+        let mut child = DeviceKey::new(self.device.tenant, name);
+        let mut view = None;
+        if !registers || child_ids::may_be_plain(&self.device.device, &child.device) {
+            view = self.read_child(&child).await?;
+        }
+        if view.is_none() && registers {
+            match self.register(&child.device).await? {
+                Ok(id) => child.device = id,
+                Err(refusal) => {
+                    self.keep_with_gateway(&child, &format!("failed to register it: {refusal}"));
+                    return Ok(());
+                }
             }
-            view = read_view(self.context, &child).await?;
+            view = self.read_child(&child).await?;
         }
         match view {
-            Some(view) if view.gateway.as_ref() == Some(&self.device.device) => {
+            Some(view) => {
                 check_enabled(&view)?;
                 self.device = child;
             }
-            _ => self.keep_with_gateway(&child, "it is not a child of this gateway"),
+            None => self.keep_with_gateway(&child, "it is not a child of this gateway"),
         }
         Ok(())
     }
 
-    async fn register(&self, child: &DeviceKey) -> Result<Result<(), Refusal>, HttpProblem> {
+    /// Returns `None` unless the device is a child of the gateway.
+    async fn read_child(&self, child: &DeviceKey) -> Result<Option<Box<DeviceView>>, HttpProblem> {
+        let view = read_view(self.context, child).await?;
+        Ok(view.filter(|it| it.gateway.as_ref() == Some(&self.device.device)))
+    }
+
+    /// Returns the id of the child with this name.
+    async fn register(&self, name: &DeviceId) -> Result<Result<DeviceId, Refusal>, HttpProblem> {
         let (context, cluster) = (self.context, &self.context.data_services()?.cluster);
-        let registered = cluster.register_child(&self.device, &child.device, context.actor(), context.remaining());
+        let registered = cluster.resolve_child(&self.device, name, context.actor(), context.remaining());
         match registered.await {
-            Ok(_) => Ok(Ok(())),
+            Ok(id) => Ok(Ok(id)),
             Err(CallError::Refused(refusal)) => Ok(Err(refusal)),
             Err(error) => Err(HttpProblem::of_call(error, AccessKind::Write)),
         }
@@ -147,6 +172,7 @@ impl WebhookDelivery<'_> {
                 UplinkAction::Reported {
                     patch,
                     if_version: None,
+                    clears: false,
                 } => {
                     let command = Command::from(ProfileSessionCommand::Report { patch });
                     match ingest::record(self.context, &self.device, (command, messages)).await {

@@ -54,7 +54,7 @@ impl ProfileRequest<'_> {
             });
             return Ok((open_until(shared, key, &command, tracer).await?, None));
         }
-        let mut profile = ProfileConnection::new(shared, key.tenant, *stored).map_err(|error| {
+        let mut profile = ProfileConnection::new(shared, key, *stored).map_err(|error| {
             tracing::debug!(device = %key, %error, "failed to find the device's profile");
             if let Some(tracer) = tracer {
                 tracer.refused("session", &error);

@@ -13,6 +13,7 @@ impl InFlightQueue {
         let number = self.next_number();
         self.append(InFlightEntry {
             held_ms: 0,
+            fallback: None,
             command: None,
             ordinal: 0,
             state: InFlightState::Waiting,

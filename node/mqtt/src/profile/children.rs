@@ -10,9 +10,10 @@ use std::task::Context;
 use std::time::{Duration, Instant};
 
 use actors::audit::AuditOrigin;
-use actors::device::{Command, CommandResponse, ProfileSessionCommand, Refusal};
+use actors::device::{Command, ProfileSessionCommand};
 use actors::id::{DeviceId, DeviceKey};
 use actors::ports::{CallError, CallResult};
+use cluster::child_ids;
 use futures::future::{maybe_done, BoxFuture, MaybeDone};
 use futures::FutureExt as _;
 use node_profiles::DownlinkKind;
@@ -20,10 +21,9 @@ use rmqtt_codec::types::Publish;
 use rmqtt_codec::v5::PublishAckReason;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::sparkplug::qualified;
 use crate::connection::MqttConnection;
 use crate::inflight::{CompletionAction, InFlightOutcome};
-use crate::port::{call_device, DevicePort};
+use crate::port::call_device;
 use crate::proto::ClientPacket;
 use crate::publish::digest;
 
@@ -39,12 +39,13 @@ pub(crate) enum ResolvedChild {
     Child(DeviceId),
     /// The name is that of the connected device.
     Own,
-    /// The child cannot be registered, or its ID belongs to another device, for this reason.
+    /// The child cannot be registered, for this reason.
     Unregistered(String),
 }
 
 enum ChildCallResult {
-    Registration(DeviceId, Result<(), CallError>),
+    /// The name, and the ID of the child.
+    Registration(DeviceId, Result<DeviceId, CallError>),
     Absence(DeviceId, CallResult),
 }
 
@@ -59,6 +60,8 @@ pub(super) struct ChildTasks {
     has_searched: bool,
     /// The outcome for the front publish, which reports this child offline.
     absence: Option<(DeviceId, CallResult)>,
+    /// At most `children_max` names, each with the qualified ID that its child has.
+    qualified: HashMap<DeviceId, DeviceId>,
     /// At most `children_max` registrations that were refused, each with the time of the next attempt.
     refused: HashMap<DeviceId, (String, Instant)>,
 }
@@ -91,53 +94,35 @@ async fn paced<T>(result: Result<T, CallError>) -> Result<T, CallError> {
     result
 }
 
-/// Fails with `NotGateway` unless `child` is a child of `gateway`.
-async fn check_owner(devices: &dyn DevicePort, gateway: &DeviceKey, child: &DeviceId) -> Result<(), CallError> {
-    let key = DeviceKey::new(gateway.tenant, child.clone());
-    let gateway = gateway.device.clone();
-    match call_device(devices, &key, Command::ReadDevice).await?.answer {
-        CommandResponse::Device(view) if view.gateway.as_ref() == Some(&gateway) => Ok(()),
-        _ => Err(CallError::Refused(Refusal::NotGateway { gateway })),
-    }
-}
-
-/// Fails with `NotGateway` if `gateway` has the child `preferred`, so that a Sparkplug B device keeps that ID.
-async fn check_no_child(devices: &dyn DevicePort, gateway: &DeviceKey, preferred: &DeviceId) -> Result<(), CallError> {
-    match check_owner(devices, gateway, preferred).await {
-        Ok(()) => Err(CallError::Refused(Refusal::NotGateway {
-            gateway: gateway.device.clone(),
-        })),
-        Err(CallError::Refused(_)) => Ok(()),
-        Err(error) => Err(error),
-    }
-}
-
 fn is_transient<T>(result: &Result<T, CallError>) -> bool {
     !matches!(result, Ok(_) | Err(CallError::Refused(_)))
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
-    /// Registers the child if the profile says so. Returns `None` if the publish waits or is rejected.
+    /// Finds the child with this name, and registers it if the profile says so. Returns `None` if the publish waits or
+    /// is rejected.
     pub(crate) fn resolve_child(
         &mut self,
         publish: Box<Publish>,
-        child: DeviceId,
+        name: DeviceId,
     ) -> Option<(Box<Publish>, ResolvedChild)> {
-        if child == self.key.device {
+        let profile = self.profile.as_deref()?;
+        let registers = profile.current.registers_children();
+        if name == self.key.device && !registers {
             return Some((publish, ResolvedChild::Own));
         }
-        if self.children.as_ref().is_some_and(|it| it.has_channel(&child)) {
-            return Some((publish, ResolvedChild::Child(child)));
+        if self.is_plain_child(&name) {
+            return Some((publish, ResolvedChild::Child(name)));
         }
-        let profile = self.profile.as_deref()?;
-        let refused = profile.children.refused.get(&child);
+        let qualified = profile.children.qualified.get(&name);
+        if let Some(id) = qualified.filter(|id| registers && self.has_child_channel(id)) {
+            return Some((publish, ResolvedChild::Child(id.clone())));
+        }
+        let refused = profile.children.refused.get(&name);
         if let Some((reason, _)) = refused.filter(|(_, until)| self.now < *until) {
             return Some((publish, ResolvedChild::Unregistered(reason.clone())));
         }
-        let registers = profile.current.registers_children();
-        let preferred = qualified(&self.key.device, &child).filter(|_| profile.current.is_sparkplug());
-        let timeout = self.shared.limits.commit_timeout;
-        if !self.ensure_capacity_for(&Some(child.clone()), 0) {
+        if !self.ensure_capacity_for(&Some(self.open_child_id(name.clone())), 0) {
             match self.children {
                 // All channels are busy, and the first that becomes idle is evicted.
                 Some(_) => self.hold(ClientPacket::Publish(publish)),
@@ -146,7 +131,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
             return None;
         }
         if !registers {
-            return Some((publish, ResolvedChild::Child(child)));
+            return Some((publish, ResolvedChild::Child(name)));
         }
         let (devices, gateway) = (self.shared.devices.clone(), self.key.clone());
         let by = AuditOrigin {
@@ -157,21 +142,41 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
             ..AuditOrigin::default()
         };
         self.hold_for(publish, async move {
-            let mut result = Ok(());
-            if let Some(preferred) = &preferred {
-                let checked = tokio::time::timeout(timeout, check_no_child(&*devices, &gateway, preferred)).await;
-                result = checked.unwrap_or(Err(CallError::Unknown));
-            }
-            if result.is_ok() {
-                result = devices.register_child(&gateway, &child, by).await;
-            }
-            if result.is_ok() {
-                let checked = tokio::time::timeout(timeout, check_owner(&*devices, &gateway, &child)).await;
-                result = checked.unwrap_or(Err(CallError::Unknown));
-            }
-            ChildCallResult::Registration(child, paced(result).await)
+            let result = devices.resolve_child(&gateway, &name, by).await;
+            ChildCallResult::Registration(name, paced(result).await)
         });
         None
+    }
+
+    pub(crate) fn registers_children(&self) -> bool {
+        let profile = self.profile.as_deref();
+        profile.is_some_and(|it| it.current.registers_children())
+    }
+
+    /// The percent-encoded name by which the connected device knows this child.
+    pub(super) fn name_of_child(&self, id: &DeviceId) -> DeviceId {
+        if self.registers_children() {
+            child_ids::name_of(&self.key.device, id)
+        } else {
+            id.clone()
+        }
+    }
+
+    /// The ID under which the child with this name has a channel, if it has one. It registers nothing.
+    pub(super) fn open_child_id(&self, name: DeviceId) -> DeviceId {
+        if !self.registers_children() || self.is_plain_child(&name) {
+            return name;
+        }
+        child_ids::qualified(&self.key.device, &name).unwrap_or(name)
+    }
+
+    /// Whether the child with this name has a channel under that name.
+    fn is_plain_child(&self, name: &DeviceId) -> bool {
+        self.has_child_channel(name) && (!self.registers_children() || child_ids::may_be_plain(&self.key.device, name))
+    }
+
+    fn has_child_channel(&self, id: &DeviceId) -> bool {
+        self.children.as_ref().is_some_and(|it| it.has_channel(id))
     }
 
     /// Handles a publish that says whether a child is online. Returns whether it is finished, and was not held.
@@ -205,10 +210,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         false
     }
 
-    /// Whether this child's channel is closed because the front publish reports it offline.
-    pub(super) fn has_absence_of(&self, child: &DeviceId) -> bool {
-        let absence = self.profile.as_ref().and_then(|it| it.children.absence.as_ref());
-        absence.is_some_and(|(absent, _)| absent == child)
+    /// The ID of the child with this name, if its channel is closed because the front publish reports it offline.
+    pub(super) fn absent_child(&self, name: &DeviceId) -> Option<DeviceId> {
+        let (absent, _) = self.profile.as_ref()?.children.absence.as_ref()?;
+        (self.name_of_child(absent) == *name).then(|| absent.clone())
     }
 
     fn presence_action(&mut self, publish: &Publish) -> CompletionAction {
@@ -256,20 +261,24 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         };
         let tasks = &mut profile.children;
         let found = take_result(&mut tasks.search);
-        let (own, mut node) = (&self.key.device, profile.sparkplug.as_deref_mut());
-        let mut gets_other_id = |child: &DeviceId| node.as_mut().is_some_and(|node| node.avoid(own, child));
         match take_result(&mut tasks.call) {
-            Some(ChildCallResult::Registration(child, Err(CallError::Refused(Refusal::NotGateway { .. }))))
-                if gets_other_id(&child) => {}
-            Some(ChildCallResult::Registration(child, Ok(()))) => {
-                self.children().add_channel(&child);
+            Some(ChildCallResult::Registration(name, Ok(id))) => {
+                if tasks.qualified.len() >= self.shared.limits.children_max {
+                    tasks.qualified.clear();
+                }
+                if id == name {
+                    tasks.qualified.remove(&name);
+                } else {
+                    tasks.qualified.insert(name, id.clone());
+                }
+                self.children().add_channel(&id);
             }
-            Some(ChildCallResult::Registration(child, Err(CallError::Refused(refusal)))) => {
+            Some(ChildCallResult::Registration(name, Err(CallError::Refused(refusal)))) => {
                 if tasks.refused.len() >= self.shared.limits.children_max {
                     tasks.refused.clear();
                 }
-                let reason = format!("failed to register the child {child}: {refusal}");
-                tasks.refused.insert(child, (reason, self.now + REFUSAL_LIFETIME));
+                let reason = format!("failed to register the child {name}: {refusal}");
+                tasks.refused.insert(name, (reason, self.now + REFUSAL_LIFETIME));
             }
             Some(ChildCallResult::Absence(child, result)) if !is_transient(&result) => {
                 tasks.absence = Some((child, result));

@@ -49,9 +49,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
     /// Renders a downlink of `device`, which is the connected one or a child. `None` without a profile.
     fn render<T>(&self, device: &DeviceId, render: impl FnOnce(&Profile, DownlinkContext<'_>) -> T) -> Option<T> {
         let profile = self.profile.as_deref()?;
+        let child = (*device != self.key.device).then(|| self.name_of_child(device));
         let context = DownlinkContext {
             device: &self.key.device,
-            child: Some(device).filter(|device| **device != self.key.device),
+            child: child.as_ref(),
             bindings: &profile.bindings,
             now: now(),
         };

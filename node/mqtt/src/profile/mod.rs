@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use actors::device::{ProfileSessionCommand, SessionProfile, SessionSubscription};
-use actors::id::TenantId;
+use actors::id::DeviceKey;
 use futures::future::BoxFuture;
 use futures::FutureExt as _;
 use node_profile_catalog::{ProfileLookupError, ProfileWatch};
@@ -43,11 +43,11 @@ pub struct ProfileConnection {
 impl ProfileConnection {
     pub(crate) fn new(
         shared: &GatewayContext,
-        tenant: TenantId,
+        key: &DeviceKey,
         stored: SessionProfile,
     ) -> Result<Self, ProfileLookupError> {
-        let watch = ProfileWatch::new(shared.devices.definitions(), tenant, &stored.name);
-        let mut bindings = Bindings::default();
+        let watch = ProfileWatch::new(shared.devices.definitions(), key.tenant, &stored.name);
+        let mut bindings = Bindings::of_device(&key.device);
         bindings.restore(&stored.variables);
         Ok(Self {
             name: stored.name,
@@ -90,6 +90,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         if let Some(watch) = profile.changed.take() {
             profile.current = watch.get().map_err(|_| DisconnectCause::ProfileDeleted)?.clone();
             profile.next_change = next_change(watch);
+            if let Some(children) = &mut self.children {
+                children.follows_renames = profile.current.registers_children();
+            }
             self.resume_profile();
         }
         self.finish_child_tasks();

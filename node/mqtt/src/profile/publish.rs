@@ -2,7 +2,7 @@
 //!
 //! A publish that its entry cannot be applied to is stored as telemetry, with the reason in a property.
 
-use actors::device::{check_section_write, SectionWrite, TwinMatch, TwinSection};
+use actors::device::{check_section_write, SectionWrite, TwinMatch, TwinSection, WriteMode};
 use node_profiles::{
     problem_property, stream_name, SparkplugTopic, TelemetryFields, Uplink, UplinkAction, UplinkProblem,
 };
@@ -96,10 +96,40 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         let problem = uplink.problem.as_ref().map(|problem| problem.label);
         if self.apply_uplink(publish, uplink) {
             metrics::mapped(to);
-            if let Some((reason, profile)) = problem.zip(self.profile.as_deref()) {
-                metrics::fell_back(tenant_name(&self.shared, self.key.tenant), &profile.name, reason);
+            if let Some(reason) = problem {
+                self.count_fallback(reason);
             }
         }
+    }
+
+    /// Counts a publish that is stored as telemetry, because its entry could not be applied.
+    pub(crate) fn count_fallback(&self, reason: &'static str) {
+        if let Some(profile) = self.profile.as_deref() {
+            metrics::fell_back(tenant_name(&self.shared, self.key.tenant), &profile.name, reason);
+        }
+    }
+
+    /// Queues the patch, which is stored as telemetry if the twin has no room for it. Returns `false` if it waits.
+    fn report_or_store(
+        &mut self,
+        publish: Box<Publish>,
+        to: ProfileReply,
+        update: (SectionWrite, Option<TwinMatch>),
+    ) -> bool {
+        let child = to.child.clone();
+        let Some(publish) = self.withhold_report(publish, &child) else {
+            return false;
+        };
+        let mut message = message_in(&publish);
+        unmapped_fields(&publish.topic).apply(&publish.topic, &mut message);
+        if !self.write_reported(publish, child.clone(), ResponseTo::Profile(to), update) {
+            return false;
+        }
+        match child {
+            Some(child) => self.children().set_fallback(&child, message),
+            None => self.inflight.set_fallback(message),
+        }
+        true
     }
 
     fn check_patch(&self, uplink: &mut Uplink, topic: &str) {
@@ -114,14 +144,22 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
 
     /// Returns `None` if the publish waits or is rejected.
     fn resolve_uplink_child(&mut self, publish: Box<Publish>, uplink: &mut Uplink) -> Option<Box<Publish>> {
+        let Some(name) = uplink.child.take() else {
+            return Some(publish);
+        };
         let writes = !matches!(
             uplink.action,
             UplinkAction::Ignore | UplinkAction::Reject | UplinkAction::MethodResponse { .. }
         );
-        let Some(child) = uplink.child.take_if(|child| writes && !self.has_absence_of(child)) else {
-            return Some(publish);
+        uplink.child = if writes {
+            self.absent_child(&name)
+        } else {
+            Some(self.open_child_id(name.clone()))
         };
-        let (publish, resolved) = self.resolve_child(publish, child)?;
+        if uplink.child.is_some() {
+            return Some(publish);
+        }
+        let (publish, resolved) = self.resolve_child(publish, name)?;
         match resolved {
             ResolvedChild::Child(child) => uplink.child = Some(child),
             // The presence of the connected device is its connection.
@@ -157,12 +195,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
                 // Such devices publish all their states at once with QoS 0, which their owner cannot change.
                 publish.is_some_and(|publish| self.store_telemetry(publish, child, message, false))
             }
-            UplinkAction::Reported { patch, if_version } => {
-                let write = SectionWrite::merge(TwinSection::Reported, patch);
-                let update = (write, if_version.map(TwinMatch::Twin));
-                let publish = self.withhold_report(publish, &child);
-                let to = ResponseTo::Profile(to);
-                return publish.is_some_and(|publish| self.write_reported(publish, child, to, update));
+            UplinkAction::Reported {
+                patch,
+                if_version,
+                clears,
+            } => {
+                let mut write = SectionWrite::merge(TwinSection::Reported, patch);
+                if clears {
+                    write.mode = WriteMode::Replace;
+                }
+                return self.report_or_store(publish, to, (write, if_version.map(TwinMatch::Twin)));
             }
             UplinkAction::TwinGet => return self.read_twin(publish, child, ResponseTo::Profile(to)),
             UplinkAction::MethodResponse { rid, status, payload } => {

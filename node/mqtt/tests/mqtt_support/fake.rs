@@ -482,21 +482,32 @@ impl DevicePort for FakeDevices {
         self.definitions.subscribe()
     }
 
-    fn register_child<'a>(
+    fn resolve_child<'a>(
         &'a self,
         gateway: &'a DeviceKey,
-        child: &'a DeviceId,
+        name: &'a DeviceId,
         _: AuditOrigin,
-    ) -> BoxFuture<'a, Result<(), CallError>> {
-        let (key, gateway) = (DeviceKey::new(gateway.tenant, child.clone()), gateway.device.clone());
+    ) -> BoxFuture<'a, Result<DeviceId, CallError>> {
+        let (tenant, gateway) = (gateway.tenant, gateway.device.clone());
         let mut inner = self.inner.lock().unwrap();
-        let result = if inner.devices.get(&key).is_some_and(|it| it.registration.is_some()) {
-            Ok(())
-        } else if inner.is_tenant_full {
-            Err(CallError::Refused(Refusal::TenantFull { max: 1 }))
-        } else {
-            let command = Command::from(ProfileCommand::RegisterChild { gateway });
-            self.run(&mut inner, &key, &command).0.map(drop)
+        let (mut own, mut free) = (None, None);
+        for id in cluster::child_ids::candidates(&gateway, name) {
+            let key = DeviceKey::new(tenant, id);
+            match inner.devices.get(&key).and_then(|it| it.registration.as_ref()) {
+                Some(it) if it.gateway.as_ref() == Some(&gateway) => own = own.or(Some(key.device)),
+                Some(_) => {}
+                None => free = free.or(Some(key)),
+            }
+        }
+        let result = match (own, free) {
+            (Some(id), _) => Ok(id),
+            (None, None) => Err(CallError::Refused(Refusal::NotGateway { gateway })),
+            (None, Some(_)) if inner.is_tenant_full => Err(CallError::Refused(Refusal::TenantFull { max: 1 })),
+            (None, Some(key)) => {
+                let command = Command::from(ProfileCommand::RegisterChild { gateway });
+                let registered = self.run(&mut inner, &key, &command).0;
+                registered.map(|_| key.device)
+            }
         };
         Box::pin(std::future::ready(result))
     }

@@ -127,6 +127,12 @@ fn esphome_streams_omit_the_prefix() {
             (&format!("{prefix}/debug"), "\u{1b}[0;36m[D]", "Ignore"),
             ("homeassistant/sensor/kitchen/temperature/config", "{}", "Ignore"),
             (
+                "ha/sensor/kitchen/t/config",
+                r#"{"uniq_id":"t","dev":{"ids":"a"}}"#,
+                "Ignore",
+            ),
+            ("pump/config", r#"{"rate":5}"#, "telemetry pump/config"),
+            (
                 "esphome/discover/kitchen",
                 r#"{"port":6053}"#,
                 r#"reported {"port":6053}"#,
@@ -168,6 +174,10 @@ fn zigbee2mqtt_has_one_child_per_name() {
         ),
         ("home/z2m/door/availability", "online", "door: online=true"),
         ("home/z2m/door/availability", "", "Ignore"),
+        ("home/z2m/door/set", "{}", "telemetry home/z2m/door/set"),
+        ("home/z2m/hall/door/get", "{}", "telemetry home/z2m/hall/door/get"),
+        ("home/z2m/door/set/color", "{}", "telemetry home/z2m/door/set/color"),
+        ("home/z2m/set", "{}", "set: telemetry"),
         ("home/z2m/button/action", "single", "telemetry home/z2m/button/action"),
         ("homeassistant/sensor/0x00158d/battery/config", "{}", "Ignore"),
         (
@@ -276,6 +286,16 @@ fn aws_shadow_answers_with_token_and_version() {
             r#"{"state":{"reported":{"sim":89014103211118510720}}}"#,
             r#"reported {"sim":89014103211118510720}"#,
         ),
+        (
+            &shadow("update"),
+            r#"{"state":{"desired":{"a":3},"reported":{"a":2}}}"#,
+            r#"reported {"a":2}"#,
+        ),
+        (
+            &shadow("update"),
+            r#"{"state":{"desired":null,"reported":null}}"#,
+            "reported {} clears",
+        ),
         ("dt/pump/data", "{}", "telemetry dt/pump/data"),
     ]);
     let (topic, body) = thing.request(&shadow("update"), update, &TwinReply::Updated { twin_version: Some(7) });
@@ -309,6 +329,37 @@ fn aws_shadow_answers_with_token_and_version() {
 }
 
 #[test]
+fn the_shadow_of_another_thing_is_never_the_twin() {
+    let shadow = |thing: &str, rest: &str| format!("$aws/things/{thing}/shadow/{rest}");
+    let (update, view) = (r#"{"state":{"reported":{"a":1}}}"#, twin(r#"{"a":2}"#, "{}"));
+    for own in ["dev", "pump"] {
+        let mut first = session("aws-iot");
+        first.check(&[(&shadow(own, "update"), update, r#"reported {"a":1}"#)]);
+        let mut next = session("aws-iot");
+        next.bindings.restore(&first.bindings.to_pairs());
+        for mut thing in [first, next] {
+            thing
+                .profile
+                .bind_subscription(&shadow("other", "update/delta"), &mut thing.bindings);
+            for operation in ["update", "get"] {
+                let topic = shadow("other", operation);
+                assert_eq!(
+                    thing.publish(&topic, update),
+                    format!("telemetry {topic} problem=thing")
+                );
+                let (reply, body) = thing.request(&topic, update, &TwinReply::Done);
+                assert_eq!((reply, &body["code"]), (format!("{topic}/rejected"), &json!(400)));
+            }
+            assert_eq!(thing.desire("{}", &view).unwrap().0, shadow(own, "update/delta"));
+            thing.check(&[
+                (&shadow(own, "get"), "", "TwinGet"),
+                (&shadow("dev", "get"), "", "TwinGet"),
+            ]);
+        }
+    }
+}
+
+#[test]
 fn lorawan_events_belong_to_their_sensor() {
     let event =
         r#"{"deduplicationId":"3ac7","time":"2026-11-18T11:06:40.250123+00:00","deviceInfo":{"devEui":"01ab"}}"#;
@@ -319,6 +370,8 @@ fn lorawan_events_belong_to_their_sensor() {
             event,
             "01ab: telemetry status at=1795000000250 id=3ac7:status",
         ),
+        ("ack", event, "01ab: telemetry ack at=1795000000250"),
+        ("integration", event, "01ab: telemetry integration at=1795000000250"),
         ("up", "\n\u{4}3ac7", "telemetry up problem=child"),
     ]);
     let at = "2026-11-18T11:06:40.250123456Z";

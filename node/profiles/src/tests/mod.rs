@@ -21,10 +21,11 @@ struct TestSession<'a> {
 
 impl<'a> TestSession<'a> {
     fn new(profile: &'a Profile) -> Self {
+        let device = DeviceId::parse("dev").unwrap();
         Self {
             profile,
-            bindings: Bindings::default(),
-            device: DeviceId::parse("dev").unwrap(),
+            bindings: Bindings::of_device(&device),
+            device,
             child: None,
         }
     }
@@ -48,8 +49,13 @@ impl<'a> TestSession<'a> {
                 words.extend(fields.time.map(|at| format!("at={}", at.0)));
                 words.extend(fields.message_id.map(|id| format!("id={id}")));
             }
-            UplinkAction::Reported { patch, if_version } => {
+            UplinkAction::Reported {
+                patch,
+                if_version,
+                clears,
+            } => {
                 words.push(format!("reported {patch}"));
+                words.extend(clears.then(|| "clears".to_owned()));
                 words.extend(if_version.map(|version| format!("if={version}")));
             }
             UplinkAction::MethodResponse { rid, status, payload } => {

@@ -18,12 +18,14 @@ use actors::time::Timestamp;
 use metrics::counter;
 use node_base::clock::now;
 use node_base::observe::mqtt::{SPARKPLUG_FAULTS, SPARKPLUG_REBIRTHS};
-use node_profiles::{problem_property, stream_name, Downlink, SparkplugKind, SparkplugTopic, TelemetryFields};
+use node_profiles::{
+    child_id, child_name, problem_property, stream_name, Downlink, SparkplugKind, SparkplugTopic, TelemetryFields,
+};
 use node_trace::TraceEventKind;
 use rmqtt_codec::types::Publish;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-pub(super) use self::node::{qualified, SparkplugNode};
+pub(super) use self::node::SparkplugNode;
 use self::node::{NodeMessage, Observation, SparkplugFault};
 use self::topic::host_state;
 use super::children::ResolvedChild;
@@ -75,8 +77,8 @@ fn foreign_stream(topic: &SparkplugTopic<'_>) -> String {
 /// Where a message is stored.
 #[derive(Default)]
 struct MessageOwner {
-    /// `None` for a device whose name cannot be an ID.
-    sender: Option<DeviceId>,
+    /// `false` for a device whose name cannot be an ID.
+    has_id: bool,
     child: TargetChild,
     /// Why the message of a device is stored as the node's.
     problem: Option<String>,
@@ -98,7 +100,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         };
         let observed = NodeMessage {
             topic,
-            sender: owner.sender.as_ref(),
+            has_id: owner.has_id,
             payload: payload.as_ref(),
             digest: (!is_overtaken).then(|| digest(&publish)),
         };
@@ -139,15 +141,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         publish: Box<Publish>,
         topic: &SparkplugTopic<'_>,
     ) -> Option<(Box<Publish>, MessageOwner)> {
-        let (node, mut owner) = (self.profile.as_deref_mut()?.sparkplug_mut()?, MessageOwner::default());
-        match topic.device.map(|name| node.child_id(&self.key.device, name)) {
-            None => owner.sender = Some(self.key.device.clone()),
-            Some(Err(reason)) => owner.problem = Some(reason),
-            Some(Ok(id)) => {
-                let (publish, resolved) = self.resolve_child(publish, id.clone())?;
+        let mut owner = MessageOwner {
+            has_id: true,
+            ..MessageOwner::default()
+        };
+        match topic.device.map(child_id) {
+            None => {}
+            Some(Err(reason)) => (owner.has_id, owner.problem) = (false, Some(reason)),
+            Some(Ok(name)) => {
+                let (publish, resolved) = self.resolve_child(publish, name)?;
                 match resolved {
-                    ResolvedChild::Child(child) => (owner.sender, owner.child) = (Some(id), Some(child)),
-                    ResolvedChild::Unregistered(reason) => (owner.sender, owner.problem) = (Some(id), Some(reason)),
+                    ResolvedChild::Child(child) => owner.child = Some(child),
+                    ResolvedChild::Unregistered(reason) => owner.problem = Some(reason),
                     ResolvedChild::Own => owner.problem = Some("the device has the name of its node".to_owned()),
                 }
                 return Some((publish, owner));
@@ -159,8 +164,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
     fn count_sparkplug(&self, owner: &MessageOwner, fault: Option<SparkplugFault>) {
         super::metrics::mapped(super::metrics::TELEMETRY);
         let tenant = || tenant_name(&self.shared, self.key.tenant);
-        if let Some(profile) = self.profile.as_deref().filter(|_| owner.problem.is_some()) {
-            super::metrics::fell_back(tenant(), &profile.name, "registration");
+        if owner.problem.is_some() {
+            self.count_fallback("registration");
         }
         if let Some((reason, detail)) = fault.map(SparkplugFault::describe) {
             counter!(SPARKPLUG_FAULTS, "tenant" => tenant(), "reason" => reason).increment(1);
@@ -226,7 +231,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
 
     /// Uses the birth on this connection, because an alias is valid only until the next birth.
     pub(super) fn render_command(&self, device: &DeviceId, message: &CloudToDeviceMessage) -> MessageRendering {
-        let Some((topic, birth)) = self.sparkplug().and_then(|node| node.command_target(device)) else {
+        let child = (*device != self.key.device).then(|| self.name_of_child(device));
+        let child = child.as_ref().map(child_name);
+        let Some((topic, birth)) = self.sparkplug().and_then(|node| node.command_target(child.as_deref())) else {
             return MessageRendering::Wait("the device has not published its birth".to_owned());
         };
         let Some(grant) = match_subscriptions(&self.subscriptions, &topic) else {

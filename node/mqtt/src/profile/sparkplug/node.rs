@@ -3,11 +3,10 @@
 //! A node begins each connection with its births, so this state needs to outlive only a leader, not the connection. The
 //! device actors keep a copy of each birth for messages that arrive without one.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
-use actors::id::DeviceId;
 use actors::payload::sparkplug::{BirthTable, SparkplugPayload};
 use node_profiles::{SparkplugKind, SparkplugTopic};
 
@@ -20,6 +19,8 @@ const DEVICES_MAX: usize = 10_000;
 const CACHED_BYTES_MAX: usize = 256 << 20;
 /// The part of that which one connection may hold.
 const NODE_BYTES_MAX: usize = 16 << 20;
+/// The node among the senders. No device has an empty name.
+const NODE: &str = "";
 
 static CACHED_BYTES: AtomicUsize = AtomicUsize::new(0);
 
@@ -29,12 +30,11 @@ pub(in crate::profile) struct SparkplugNode {
     address: Option<(String, String)>,
     /// Set from the node's birth to its death.
     life: Option<NodeLife>,
-    /// The node and each device that has published since the node's birth, and has not died.
-    senders: HashMap<DeviceId, Sender>,
+    /// The node and each device that has published since the node's birth, and has not died. By name, because an
+    /// edge may change the ID of a device.
+    senders: HashMap<Box<str>, Sender>,
     /// The size of their births.
     bytes: usize,
-    /// The IDs that belong to devices other than this node's children.
-    taken: HashSet<DeviceId>,
     pub(super) rebirth: RebirthRequests,
 }
 
@@ -46,8 +46,6 @@ struct NodeLife {
 }
 
 struct Sender {
-    /// `None` for the node.
-    device: Option<String>,
     is_born: bool,
     /// `None` without a birth, or without memory for it.
     birth: Option<BirthTable>,
@@ -56,8 +54,8 @@ struct Sender {
 /// A message of the node or of one of its devices.
 pub(super) struct NodeMessage<'a> {
     pub topic: &'a SparkplugTopic<'a>,
-    /// `None` for a device whose name cannot be an ID.
-    pub sender: Option<&'a DeviceId>,
+    /// `false` for a device whose name cannot be an ID.
+    pub has_id: bool,
     /// `None` if it is undecodable.
     pub payload: Option<&'a SparkplugPayload<'a>>,
     /// `None` for a message that was seen before and has been overtaken since.
@@ -126,13 +124,13 @@ impl SparkplugNode {
         }
         let out_of_sequence = self.check_sequence(message);
         let mut observation = Observation::default();
-        match (topic.kind, message.sender) {
-            (SparkplugKind::Data, Some(id)) => observation = self.resolve(id, message),
+        match (topic.kind, message.has_id.then_some(topic.device.unwrap_or(NODE))) {
+            (SparkplugKind::Data, Some(name)) => observation = self.resolve(name, message),
             // An undecodable birth still ends the aliases of the previous one.
-            (SparkplugKind::Birth, Some(id)) if is_new => {
-                self.set_sender(id, topic, Some(payload.map(BirthTable::of).unwrap_or_default()))
+            (SparkplugKind::Birth, Some(name)) if is_new => {
+                self.set_sender(name, Some(payload.map(BirthTable::of).unwrap_or_default()))
             }
-            (SparkplugKind::Death, Some(id)) if is_new => self.remove_sender(id),
+            (SparkplugKind::Death, Some(name)) if is_new => self.remove_sender(name),
             _ => {}
         }
         observation.fault = out_of_sequence.or(observation.fault);
@@ -152,23 +150,11 @@ impl SparkplugNode {
         Some(command_topic(self.address.as_ref()?, None))
     }
 
-    /// The topic for the commands of the node or a device, and its birth. `None` until it has published.
-    pub(super) fn command_target(&self, id: &DeviceId) -> Option<(String, Option<&BirthTable>)> {
-        let sender = self.senders.get(id)?;
-        let topic = command_topic(self.address.as_ref()?, sender.device.as_deref());
-        Some((topic, sender.birth.as_ref()))
-    }
-
-    /// The ID of a device. Its name is unique only within the node, so the node's ID precedes a name that is taken.
-    pub(super) fn child_id(&self, node: &DeviceId, name: &str) -> Result<DeviceId, String> {
-        let id = node_profiles::child_id(name)?;
-        let is_taken = id == *node || self.taken.contains(&id);
-        Ok(is_taken.then(|| qualified(node, &id)).flatten().unwrap_or(id))
-    }
-
-    /// Notes that `id` is not the node's child. Returns whether its device now has another ID.
-    pub(in crate::profile) fn avoid(&mut self, node: &DeviceId, id: &DeviceId) -> bool {
-        self.taken.len() < DEVICES_MAX && qualified(node, id).is_some() && self.taken.insert(id.clone())
+    /// The topic for the commands of the node or of the device with this name, and its birth. `None` until it has
+    /// published.
+    pub(super) fn command_target(&self, device: Option<&str>) -> Option<(String, Option<&BirthTable>)> {
+        let sender = self.senders.get(device.unwrap_or(NODE))?;
+        Some((command_topic(self.address.as_ref()?, device), sender.birth.as_ref()))
     }
 
     fn begin_life(&mut self, birth: &NodeMessage<'_>) {
@@ -197,11 +183,11 @@ impl SparkplugNode {
         life.latest.1.then_some(SparkplugFault::SequenceGap)
     }
 
-    fn resolve(&mut self, id: &DeviceId, data: &NodeMessage<'_>) -> Observation {
-        if !self.senders.contains_key(id) {
-            self.set_sender(id, data.topic, None);
+    fn resolve(&mut self, name: &str, data: &NodeMessage<'_>) -> Observation {
+        if !self.senders.contains_key(name) {
+            self.set_sender(name, None);
         }
-        let Some((sender, payload)) = self.senders.get(id).zip(data.payload) else {
+        let Some((sender, payload)) = self.senders.get(name).zip(data.payload) else {
             return Observation::default();
         };
         let Some(birth) = &sender.birth else {
@@ -215,20 +201,19 @@ impl SparkplugNode {
         Observation { names, fault }
     }
 
-    fn set_sender(&mut self, id: &DeviceId, topic: &SparkplugTopic<'_>, birth: Option<BirthTable>) {
-        self.remove_sender(id);
+    fn set_sender(&mut self, name: &str, birth: Option<BirthTable>) {
+        self.remove_sender(name);
         if self.senders.len() <= DEVICES_MAX {
             let sender = Sender {
-                device: topic.device.map(str::to_owned),
                 is_born: birth.is_some(),
                 birth: birth.filter(|birth| self.reserve(birth.bytes())),
             };
-            self.senders.insert(id.clone(), sender);
+            self.senders.insert(name.into(), sender);
         }
     }
 
-    fn remove_sender(&mut self, id: &DeviceId) {
-        if let Some(birth) = self.senders.remove(id).and_then(|sender| sender.birth) {
+    fn remove_sender(&mut self, name: &str) {
+        if let Some(birth) = self.senders.remove(name).and_then(|sender| sender.birth) {
             self.bytes -= birth.bytes();
             CACHED_BYTES.fetch_sub(birth.bytes(), Ordering::Relaxed);
         }
@@ -249,12 +234,4 @@ impl Drop for SparkplugNode {
     fn drop(&mut self) {
         self.end_life();
     }
-}
-
-/// `None` if the ID would be too long, or is qualified already.
-pub(in crate::profile) fn qualified(node: &DeviceId, id: &DeviceId) -> Option<DeviceId> {
-    let prefix = format!("{node}.");
-    DeviceId::parse(&format!("{prefix}{id}"))
-        .ok()
-        .filter(|_| !id.as_str().starts_with(&prefix))
 }
