@@ -108,8 +108,8 @@ def assert_replayed(cluster: Stamp) -> None:
 def nothing_is_lost_or_taken_over(cluster: Stamp) -> None:
     api(cluster, "PUT", "devices/pump", {})
     for name in ("pump", "soil-1"):
-        answers = [post(cluster, "lorawan?event=up", chirpstack_event(4, name)) for _ in range(2)]
-        assert [(status, it["device"]) for status, it in answers] == [(it, f"lorawan.{name}") for it in (201, 200)]
+        twice = [post(cluster, "lorawan?event=up", chirpstack_event(4, name)) for _ in range(2)]
+        assert [(status, it["device"]) for status, it in twice] == [(it, f"lorawan.{name}") for it in (201, 200)]
     events = [chirpstack_event(4, "pump", queueItemId=item) for item in ("a", "b", "b")]
     assert [post(cluster, "lorawan?event=ack", it)[0] for it in events] == [201, 201, 200]
     unmappable = [b"\x0a\x24protobuf", {"no": "sensor"}]
