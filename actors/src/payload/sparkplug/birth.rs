@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::datatype::{ElementType, MetricType};
 use super::wire::{SparkplugPayload, WireMetric, WireValue, NAME_BYTES_MAX};
 use super::METRICS_PROPERTY;
 
@@ -21,6 +22,8 @@ pub struct BirthTable {
     metrics: Vec<DeclaredMetric>,
     /// Each alias with its position in `metrics`, sorted.
     aliases: Vec<(u64, usize)>,
+    /// Whether the sender extends the sign of an `Int8` or `Int16` to 32 bits. `None` if the birth has no negative one.
+    pub(super) extends_sign: Option<bool>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,7 +47,10 @@ impl BirthTable {
     pub fn of(birth: &SparkplugPayload<'_>) -> Self {
         let (mut metrics, mut room) = (Vec::new(), TABLE_BYTES_MAX);
         declare(&birth.metrics, "", &mut metrics, &mut room);
-        Self::new(birth.bd_seq(), metrics)
+        Self {
+            extends_sign: birth.metrics.iter().find_map(has_extended_sign),
+            ..Self::new(birth.bd_seq(), metrics)
+        }
     }
 
     /// The part of the birth that [`Self::annotate`] has put into the properties of a message.
@@ -78,6 +84,7 @@ impl BirthTable {
             bd_seq,
             metrics,
             aliases,
+            extends_sign: None,
         }
     }
 
@@ -164,6 +171,16 @@ impl BirthTable {
     fn position(&self, name: &str) -> Option<usize> {
         let position = self.metrics.partition_point(|metric| *metric.name < *name);
         (*self.metrics.get(position)?.name == *name).then_some(position)
+    }
+}
+
+/// `None` unless the metric is a negative `Int8` or `Int16`.
+fn has_extended_sign(metric: &WireMetric<'_>) -> Option<bool> {
+    match (&metric.value, MetricType::of(metric.datatype)) {
+        (WireValue::Int(bits), MetricType::Scalar(ElementType::Signed(size @ 1..=2))) => {
+            ((*bits >> (8 * size - 1)) != 0).then_some((*bits as i32) < 0)
+        }
+        _ => None,
     }
 }
 

@@ -4,7 +4,7 @@ use chrono::DateTime;
 use prost::encoding::{encode_key, encode_varint, WireType};
 use serde_json::Value as Json;
 
-use super::datatype::{ElementType, MetricType, BOOLEAN};
+use super::datatype::{ElementType, MetricType, BOOLEAN, INT32};
 use super::{BirthTable, SparkplugPayload};
 use crate::time::Timestamp;
 
@@ -42,10 +42,17 @@ impl BirthTable {
             put_varint(2, alias, &mut metric);
         }
         put_varint(3, at.0, &mut metric);
-        put_varint(4, datatype.into(), &mut metric);
         let metric_type = MetricType::of(datatype);
-        put_value(metric_type, value, &mut metric)
-            .ok_or_else(|| format!("the metric {name:?} takes {}", expected(metric_type)))?;
+        // Eclipse Tahu for JavaScript needs an extended sign, which pysparkplug rejects. Both read an Int32.
+        if let Some(number) = negative_short(metric_type, value).filter(|_| self.extends_sign != Some(false)) {
+            let datatype = if self.extends_sign.is_some() { datatype } else { INT32 };
+            put_varint(4, datatype.into(), &mut metric);
+            put_varint(10, u64::from(number as u32), &mut metric);
+        } else {
+            put_varint(4, datatype.into(), &mut metric);
+            put_value(metric_type, value, &mut metric)
+                .ok_or_else(|| format!("the metric {name:?} takes {}", expected(metric_type)))?;
+        }
         let mut payload = Vec::new();
         put_varint(1, at.0, &mut payload);
         put_bytes(2, &metric, &mut payload);
@@ -53,12 +60,26 @@ impl BirthTable {
     }
 }
 
-/// `None` if the value does not have the type.
-fn put_value(metric_type: MetricType, value: &[u8], out: &mut Vec<u8>) -> Option<()> {
-    let json = || match serde_json::from_slice(value) {
+fn json_of(value: &[u8]) -> Option<Json> {
+    match serde_json::from_slice(value) {
         Ok(json) => Some(json),
         Err(_) => str::from_utf8(value).ok().map(Json::from),
+    }
+}
+
+/// The value, if it is a valid `Int8` or `Int16` below 0.
+fn negative_short(metric_type: MetricType, value: &[u8]) -> Option<i32> {
+    let MetricType::Scalar(element @ ElementType::Signed(size @ 1..=2)) = metric_type else {
+        return None;
     };
+    let (bits, unused) = (bits_of(element, &json_of(value)?)?, 32 - 8 * size);
+    let number = ((bits << unused) as i32) >> unused;
+    (number < 0).then_some(number)
+}
+
+/// `None` if the value does not have the type.
+fn put_value(metric_type: MetricType, value: &[u8], out: &mut Vec<u8>) -> Option<()> {
+    let json = || json_of(value);
     match metric_type {
         MetricType::Bytes | MetricType::Other => put_bytes(16, value, out),
         MetricType::Scalar(ElementType::Text) => {
@@ -104,7 +125,7 @@ fn pack(element: ElementType, values: &[Json]) -> Option<Vec<u8>> {
     Some(bytes)
 }
 
-/// A negative integer has only the bits of its own size, because pysparkplug rejects an extended sign.
+/// A negative integer has only the bits of its own size.
 fn bits_of(element: ElementType, value: &Json) -> Option<u64> {
     let text = value
         .as_str()

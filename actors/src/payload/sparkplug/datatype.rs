@@ -7,6 +7,7 @@ use serde_json::Value as Json;
 use super::wire::WireValue;
 use crate::payload::{PayloadError, ValueBudget};
 
+pub(super) const INT32: u8 = 3;
 pub(super) const BOOLEAN: u8 = 11;
 
 /// How values are represented. Sizes are in bytes.

@@ -157,7 +157,7 @@ fn a_command_has_the_type_of_the_birth() {
         Ok(decode(&stored(&table, &command).0).unwrap().body["m"].take())
     };
     for (datatype, value, expected) in [
-        (1, "-128", json!(-128)),
+        (1, "127", json!(127)),
         (3, " -7\n", json!(-7)),
         (3, "7.0", json!(7)),
         (4, "-9223372036854775808", json!(i64::MIN)),
@@ -183,6 +183,7 @@ fn a_command_has_the_type_of_the_birth() {
     }
     for (datatype, value, reason) in [
         (1, "128", "an integer from -128 to 127"),
+        (1, "-129", "an integer from -128 to 127"),
         (5, "-1", "an integer from 0 to 255"),
         (3, "1.5", "an integer"),
         (9, "1e39", "a number"),
@@ -201,6 +202,27 @@ fn an_unsigned_32_bit_command_has_both_integer_fields() {
     let table = table(&payload([("m".to_owned(), 5, 7, 0)]));
     let command = table.encode_command(Some("m"), b"9", AT).unwrap();
     assert!(command.ends_with(&[0x58, 9, 0x50, 9]), "{command:?}");
+}
+
+#[test]
+fn a_negative_short_command_has_the_form_that_its_node_reads() {
+    // The type and the value in the birth, the command, and its type and bits.
+    for (datatype, in_birth, value, expected) in [
+        (2, 0xfffd, "-7", (2, 0xfff9)),
+        (2, 0xffff_fffd, "-7", (2, 0xffff_fff9)),
+        (2, 200, "-7", (3, 0xffff_fff9)),
+        (2, 200, "32767", (2, 0x7fff)),
+        (1, 0x80, "-128", (1, 0x80)),
+        (1, 0x7f, "-128", (3, 0xffff_ff80)),
+    ] {
+        let table = table(&payload([("m".to_owned(), 5, datatype, in_birth)]));
+        let command = table.encode_command(Some("m"), value.as_bytes(), AT).unwrap();
+        let metric = &SparkplugPayload::parse(&command).unwrap().metrics[0];
+        assert!(
+            matches!(metric.value, WireValue::Int(bits) if (metric.datatype, bits) == expected),
+            "{in_birth:#x} {value}: {metric:?}"
+        );
+    }
 }
 
 #[test]
