@@ -198,7 +198,7 @@ fn detected_format(message: &TelemetryMessage) -> PayloadFormat<'static> {
         _ if super::thingsboard::is_thingsboard(message) => PayloadFormat::ThingsBoard,
         [b'{', ..] => PayloadFormat::Json,
         [b'[', ..] if is_json(bytes) => PayloadFormat::Json,
-        _ if influx::is_from_telegraf(bytes) => PayloadFormat::Influx,
+        _ if influx::is_line_protocol(bytes) => PayloadFormat::Influx,
         _ => PayloadFormat::Text,
     }
 }

@@ -137,7 +137,7 @@ impl PayloadFormat<'_> {
             Self::Json => Some(is_through_profile(message) && !message.body.is_empty() && !is_json(&message.body)),
             Self::Text => Some(text::read(&message.body).is_err()),
             Self::Sparkplug => sparkplug::is_undecodable(message),
-            Self::ThingsBoard => Some(!is_json(&message.body)),
+            Self::ThingsBoard => is_json(&message.body).then_some(false),
             _ => None,
         }
     }

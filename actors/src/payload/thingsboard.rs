@@ -12,19 +12,23 @@ use crate::time::Timestamp;
 const TOPICS: [&str; 3] = ["v1/devices/me/telemetry", "v2/t", "v2/t/j"];
 pub(super) const VALUES: &str = "values";
 
-/// A flat object on the same topics is plain JSON.
+/// A flat object on the same topics is plain JSON, unless its keys have no quotes.
 pub(super) fn is_thingsboard(message: &TelemetryMessage) -> bool {
     let is_topic = |(name, topic): &(String, String)| name == super::TOPIC_PROPERTY && TOPICS.contains(&topic.as_str());
     message.properties.iter().any(is_topic)
         && match without_bom(&message.body).trim_ascii_start() {
             [b'[', ..] => true,
-            [b'{', rest @ ..] => rest.windows(8).any(|text| text == b"\"values\""),
+            [b'{', rest @ ..] => {
+                rest.trim_ascii_start().first().is_some_and(is_key_byte)
+                    || rest.windows(8).any(|text| text == b"\"values\"")
+            }
             _ => false,
         }
 }
 
 pub(super) fn decode(message: &TelemetryMessage) -> Result<DecodedPayload, PayloadError> {
-    let body = parse_json(&message.body)?;
+    let body = parse_json(&message.body)
+        .or_else(|error| parse_json(&quote_keys(without_bom(&message.body))).map_err(|_| error))?;
     let items = body.as_array().map_or(std::slice::from_ref(&body), Vec::as_slice);
     ValueBudget::default().spend(items.len(), 1)?;
     check_expansion(message, items.len()).map_err(PayloadError)?;
@@ -37,6 +41,25 @@ pub(super) fn decode(message: &TelemetryMessage) -> Result<DecodedPayload, Paylo
     let mut readings: Vec<_> = items.iter().filter(|item| item.is_object()).map(reading).collect();
     readings.sort_by_key(|reading| (reading.time.is_none(), reading.time));
     Ok(DecodedPayload { body, readings })
+}
+
+/// ThingsBoard's examples send `{temperature:25}`.
+fn quote_keys(mut rest: &[u8]) -> Vec<u8> {
+    let (mut quoted, mut is_in_text) = (Vec::with_capacity(rest.len()), false);
+    while let Some(&first) = rest.first() {
+        let word = rest.iter().take_while(|byte| !is_in_text && is_key_byte(byte)).count();
+        let length = if first == b'\\' { 2 } else { word.max(1) };
+        let (token, after) = rest.split_at(length.min(rest.len()));
+        let quote = (word > 0 && after.trim_ascii_start().starts_with(b":")).then_some(b'"');
+        quoted.extend(quote.iter().chain(token).chain(&quote));
+        is_in_text ^= first == b'"';
+        rest = after;
+    }
+    quoted
+}
+
+fn is_key_byte(byte: &u8) -> bool {
+    byte.is_ascii_alphanumeric() || b"_-.".contains(byte) || !byte.is_ascii()
 }
 
 fn time_of(ts: &Json) -> Option<Timestamp> {
@@ -83,6 +106,28 @@ mod tests {
         let as_sent = [VALUES.to_owned(), "t".to_owned()];
         assert_eq!(payload.items().next().unwrap().get(&as_sent), Some(&json!(1)));
         assert!(decoded("other", timed).unwrap().readings.is_empty());
+    }
+
+    #[test]
+    fn keys_need_no_quotes() {
+        for (body, expected) in [
+            ("{temperature:25}", json!({ "temperature": 25 })),
+            (
+                r#"{ a.b : -1.5, "c": true, é_1:"x\"y:z" }"#,
+                json!({ "a.b": -1.5, "c": true, "é_1": "x\"y:z" }),
+            ),
+            ("[{ts:1795000000250,values:{t:1}}]", json!({ "t": 1 })),
+        ] {
+            assert_eq!(decoded(TOPICS[0], body).unwrap().readings[0].body, expected, "{body}");
+        }
+        for (topic, body) in [
+            (TOPICS[0], "{t:on}"),
+            (TOPICS[0], "{t:21,5}"),
+            (TOPICS[0], "{t:\\"),
+            ("other", "{t:1}"),
+        ] {
+            assert!(decoded(topic, body).is_err(), "{body}");
+        }
     }
 
     proptest! {

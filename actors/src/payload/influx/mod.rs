@@ -10,6 +10,7 @@ use serde_json::{json, Map, Value as Json};
 use super::text::is_not_finite;
 use super::{check_expansion, without_bom, DecodedPayload, PayloadError, SenmlReading, ValueBudget};
 use crate::device::TelemetryMessage;
+use crate::event_time::PLAUSIBLE_EPOCH_MS;
 use crate::time::Timestamp;
 
 /// Every reading has this member.
@@ -60,13 +61,29 @@ pub(super) fn decode(message: &TelemetryMessage) -> Result<DecodedPayload, Paylo
     Ok(DecodedPayload { body, readings })
 }
 
-/// Whether the payload ends like every line of Telegraf: with a field, a time in nanoseconds and a line feed.
-pub(super) fn is_from_telegraf(bytes: &[u8]) -> bool {
+/// Whether the payload starts with a line that has a tag, several fields or a time. `Error code=5` is more likely text.
+pub(super) fn is_line_protocol(bytes: &[u8]) -> bool {
+    if !bytes.contains(&b'=') {
+        return false;
+    }
+    let mut reader = LineReader {
+        rest: std::str::from_utf8(without_bom(bytes)).unwrap_or_default(),
+        budget: ValueBudget::default(),
+    };
+    let is_evident = |line: InfluxLine| {
+        let has_time = line.time.is_some_and(|time| PLAUSIBLE_EPOCH_MS.contains(&time.0));
+        has_time || !line.tags.is_empty() || line.fields.len() > 1
+    };
+    ends_like_telegraf(bytes) || reader.find_line() && reader.line().is_ok_and(is_evident)
+}
+
+/// With a time in nanoseconds and a line feed. If such a payload is invalid, it is reported and not taken for text.
+fn ends_like_telegraf(bytes: &[u8]) -> bool {
     let Some(lines) = bytes.strip_suffix(b"\n") else {
         return false;
     };
     let (start, time) = lines.split_at(lines.len().saturating_sub(NANOSECOND_DIGITS));
-    start.ends_with(b" ") && time.iter().all(u8::is_ascii_digit) && start.contains(&b'=')
+    start.ends_with(b" ") && time.iter().all(u8::is_ascii_digit)
 }
 
 impl InfluxLine {

@@ -105,7 +105,7 @@ proptest! {
     ) {
         let (key, quoted) = (escape(&name, &[',', ' ', '=']), escape(&text, &['"', '\\']));
         let line = format!("{key},t{key}={key} {key}=\"{quoted}\",n={number} 1800000000000000000\n");
-        prop_assert!(is_from_telegraf(line.as_bytes()));
+        prop_assert!(is_line_protocol(line.as_bytes()));
         let expected = json!({ MEASUREMENT: name, format!("t{name}"): name, name.clone(): text, "n": number });
         let bodies: Vec<_> = readings(&line.repeat(2)).into_iter().map(|it| it.body).collect();
         prop_assert_eq!(bodies, vec![expected; 2]);
