@@ -28,6 +28,9 @@ const _: () = assert!((PATHS_MAX + 1_000) * TYPES.len() <= FieldSlot::MAX as usi
 const DECODED_PATH: usize = 1;
 const COMPONENT_PATH: usize = 2;
 
+/// The field to which the node decodes a plain-text payload.
+const PLAIN_VALUE: &str = "value";
+
 /// Returns a payload as text without a byte order mark. As in the node's expressions, JSON must be UTF-8.
 pub fn parse_payload(payload: &[u8]) -> Option<&str> {
     str::from_utf8(payload.strip_prefix(b"\xef\xbb\xbf").unwrap_or(payload)).ok()
@@ -292,9 +295,11 @@ impl FieldExtractor {
         );
         let slots = self.values.iter().map(|(slot, _)| usize::from(*slot));
         let new = slots.filter(|slot| !self.usage[*slot].is_decided);
-        let (admitted, refused): (Vec<_>, Vec<_>) = new
-            .map(|slot| self.field(slot))
-            .partition(|field| admission.admit(field, source));
+        let mut new = Vec::from_iter(new.map(|slot| self.field(slot)));
+        if let Some(number) = self.plain_number_field(row, &new) {
+            new.insert(0, number);
+        }
+        let (admitted, refused): (Vec<_>, Vec<_>) = new.into_iter().partition(|field| admission.admit(field, source));
         if !refused.is_empty() {
             self.truncate_paths(known_paths);
             let slots = self.usage.len();
@@ -311,6 +316,18 @@ impl FieldExtractor {
             admission.add_unstored(entry);
         }
         self.admission = Some(admission);
+    }
+
+    /// The field that a plain-text value such as `online` adds before its own, so that the column `value` has the
+    /// numbers of such readings whichever type comes first.
+    fn plain_number_field(&self, row: &RowContent<'_>, new: &[FieldKey]) -> Option<FieldKey> {
+        let [field] = new else { return None };
+        let node = *self.paths[0].children.get(PLAIN_VALUE)?;
+        let is_needed = field.path == [PLAIN_VALUE]
+            && field.kind != FieldType::Number
+            && !self.usage[slot_index(node, FieldType::Number)].is_decided
+            && is_plain_text(row);
+        is_needed.then(|| self.field(slot_index(node, FieldType::Number)))
     }
 
     fn push_pseudo_field(&mut self, row: &RowContent<'_>, node: usize, text: Range<usize>) {
@@ -447,6 +464,18 @@ impl FieldExtractor {
             }
         }
         self.usage.truncate(length * TYPES.len());
+    }
+}
+
+/// Whether the row was decoded from a payload that is nothing but its text or its boolean.
+fn is_plain_text(row: &RowContent<'_>) -> bool {
+    let decoded: serde_json::Value = serde_json::from_str(row.decoded.unwrap_or_default()).unwrap_or_default();
+    let text = parse_payload(row.payload).unwrap_or_default();
+    let text = text.trim_end_matches('\0').trim_ascii();
+    match &decoded[PLAIN_VALUE] {
+        serde_json::Value::String(value) => value.as_str() == text || text.starts_with('"'),
+        serde_json::Value::Bool(value) => text.eq_ignore_ascii_case(&value.to_string()),
+        _ => false,
     }
 }
 

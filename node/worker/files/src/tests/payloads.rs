@@ -56,6 +56,28 @@ fn scalar_fields_become_columns() {
 }
 
 #[test]
+fn the_column_value_has_the_numbers_of_plain_text_in_any_order() {
+    let readings = [("online\n", r#""online""#), ("True", "true"), ("21.5", "21.5")];
+    for first in 0..readings.len() {
+        let mut node = MemoryNode::default();
+        for (payload, json) in readings.iter().cycle().skip(first).take(readings.len()) {
+            let mut row = message("d", 1, 0, payload.as_bytes());
+            row.decoded = Some(format!(r#"{{"value":{json}}}"#));
+            node.encode(&[row], 1);
+        }
+        for (name, kind) in [
+            ("value", "number"),
+            ("value_text", "text"),
+            ("value_boolean", "boolean"),
+        ] {
+            let column = node.schema.columns.iter().find(|column| column.name == name);
+            assert_eq!(column.map(|it| it.field.kind.name()), Some(kind), "{first}");
+        }
+    }
+    assert_eq!(fields(br#"{"value":"online"}"#), "value=online");
+}
+
+#[test]
 fn a_value_stays_with_its_path_when_the_order_or_the_nesting_of_keys_changes() {
     let payloads = [
         r#"{"a":1,"b":{"v":2},"v":3}"#,
