@@ -41,6 +41,14 @@ impl RunningStats {
         }
     }
 
+    /// For a window in which `value` has held without being reported. Its count is 0, and it must not be merged.
+    pub fn unchanged(at: Timestamp, value: f64) -> Self {
+        Self {
+            count: 0,
+            ..Self::of(at, value)
+        }
+    }
+
     /// Statistics of `value` repeated `count` times; `None` if `count` is 0.
     pub fn repeated(at: Timestamp, value: f64, count: u64) -> Option<Self> {
         (count > 0).then(|| Self {

@@ -36,6 +36,8 @@ mod jobs;
 mod reminders;
 #[path = "alarms/restore.rs"]
 mod restore;
+#[path = "alarms/sparkplug.rs"]
+mod sparkplug;
 
 const SEC: u64 = 1_000;
 const MIN: u64 = 60 * SEC;

@@ -19,7 +19,9 @@ from pysparkplug._protobuf import Payload
 from stamp_cluster import Stamp, run_scenario
 
 TEMPERATURE = "Line 1/Temp"
-RULE = {"raise": f'body."{TEMPERATURE}" = {HOT}'}
+IS_HOT = f'body."{TEMPERATURE}" = {HOT}'
+# Offset is reported in other messages than the temperature.
+RULE = {"raise": f"{IS_HOT} AND body.Offset = -300"}
 # The type, the value that is sent, and its JSON form if that differs.
 VALUES: dict[str, tuple[Any, ...]] = {
     TEMPERATURE: (DataType.FLOAT, 21.3),
@@ -145,7 +147,7 @@ def sdk(cloud: Stamp, edge: Stamp) -> None:
     with (cloud.directory / "node-1" / "node.toml").open("a") as file:
         file.write(f'\n[destinations.lake]\nurl = "http://127.0.0.1:{start_webhook(routed.append)}"\n')
     cloud.run("cluster", "reload")
-    cloud.request("PUT", "/api/v1/routes/hot", {"feed": "telemetry", "to": "lake", "where": RULE["raise"]})
+    cloud.request("PUT", "/api/v1/routes/hot", {"feed": "telemetry", "to": "lake", "where": IS_HOT})
     cloud.request("PUT", "/api/v1/rules/line", RULE)
     plc = run_node(direct).plc
     assert cloud.metric("holdfast_decode_errors_total") == 1

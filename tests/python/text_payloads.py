@@ -33,26 +33,32 @@ def through_a_profile(cluster: Stamp, _: Stamp) -> None:
         "routes/lake",
         {"feed": "telemetry", "to": "lake", "where": "body.value = 'ON' OR body.used = 9"},
     )
-    store(cluster, "native", [b"21.5", b"ON", lines(start)], content_type="text/plain", stream="room/t")
     api(cluster, "PUT", "devices/d", {"profile": "generic"})
-    texts = [("room/t", b"21.5"), ("relay", b"ON"), ("failed", b"nan"), ("comma", b"21,5")]
+    texts = [("relay", b"ON"), ("room/t", b"21.5"), ("failed", b"nan"), ("comma", b"21,5")]
     sent = [*texts, ("disk", lines(start)), ("binary", b"\xff\x00"), ("cut", b'{"t":')]
     with connect(cluster, "d") as client:
         for topic, payload in sent:
             client.publish(topic, payload, 1).wait_for_publish(30)
+            if payload == b"ON":
+                assert sql(cluster, "SELECT avg(value) FROM telemetry WHERE device = 'd'") == [[None]]
+    store(cluster, "native", [b"21.5", b"ON", lines(start)], content_type="text/plain", stream="room/t")
     items = api(cluster, "GET", "devices/d/telemetry")["items"]
-    assert [it["decoded"]["value"] for it in items[:4]] == [21.5, "ON", None, "21,5"]
+    assert [it["decoded"]["value"] for it in items[:4]] == ["ON", 21.5, None, "21,5"]
     assert len(items) == len(sent) and cluster.metric("holdfast_decode_errors_total") == 2
     assert not any("format" in it for it in api(cluster, "GET", "devices/native/telemetry")["items"])
     assert alarms(cluster, "hot") == {"d": {"body.value": 21.5}}
     assert alarms(cluster, "full") == {"d": {"body.used": 91.5, "component": "disk{host=a,path=/var/my data}"}}
     assert [point["max"] for point in series(cluster, "d", "body.used")["points"]] == [9, 91.5]
+    cluster.run("rule", "put", cluster.scratch("any.toml", 'raise = "body.value > 50"'))
+    assert "several streams" in cluster.last_stderr, cluster.last_stderr
+    (warning,) = api(cluster, "POST", "rules/any/test")["warnings"]
+    assert "stream = 'relay'" in warning, warning
     streams = ["relay", "disk"]
     eventually("the route delivers", lambda: [it["event"]["stream"] for b in routed for it in json.loads(b)] == streams)
     for step in ("status", "flush"):
         cluster.run("archive", step)
         rows = sql(cluster, "SELECT value, value_text FROM telemetry WHERE device = 'd' AND seq <= 4 ORDER BY seq")
-        assert rows == [[21.5, None], [None, "ON"], [None, None], [None, "21,5"]], rows
+        assert rows == [[None, "ON"], [21.5, None], [None, None], [None, "21,5"]], rows
         query = "SELECT extract(epoch FROM time), path, used, note FROM telemetry WHERE measurement = 'disk' ORDER BY 3"
         assert sql(cluster, query) == [
             [start, "/", 9, None],

@@ -10,6 +10,7 @@ use super::{
 };
 use crate::id::DeviceId;
 use crate::payload::sparkplug::BirthTable;
+use crate::rules::{KnownMetrics, MetricReport};
 
 /// Stored in a separate row, unless it is the default. An edge and upstream each have their own.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -17,12 +18,23 @@ pub struct DeviceProfileState {
     pub session: ProfileSessionState,
     /// The latest Sparkplug B birth.
     pub birth: Option<Arc<BirthTable>>,
+    /// Empty without a birth.
+    pub metrics: Arc<KnownMetrics>,
 }
 
 impl DeviceProfileState {
     /// Estimated, for the limits of caches.
     pub fn heap_bytes(&self) -> usize {
-        size_of::<Self>() + self.session.heap_bytes() + self.birth.as_deref().map_or(0, BirthTable::bytes)
+        let birth = self.birth.as_deref().map_or(0, BirthTable::bytes);
+        size_of::<Self>() + self.session.heap_bytes() + birth + self.metrics.bytes()
+    }
+}
+
+impl DeviceState {
+    /// `None` unless the device has published a Sparkplug B birth.
+    pub fn known_metrics(&self) -> Option<&KnownMetrics> {
+        let profile = self.profile.as_deref()?;
+        profile.birth.as_ref().map(|_| &*profile.metrics)
     }
 }
 
@@ -43,6 +55,7 @@ pub enum ProfileEvent {
     BirthChanged(Option<Arc<BirthTable>>),
     /// The device's login token was removed or replaced. Changes no state; a failback removes that token too.
     TokenRevoked(LoginDigest),
+    MetricsReported(MetricReport),
 }
 
 impl ProfileEvent {
@@ -51,8 +64,10 @@ impl ProfileEvent {
         match self {
             Self::Cleared => **profile = DeviceProfileState::default(),
             Self::Session(event) => event.apply(state),
+            Self::BirthChanged(None) => (profile.birth, profile.metrics) = (None, Arc::default()),
             Self::BirthChanged(table) => profile.birth.clone_from(table),
             Self::TokenRevoked(_) => {}
+            Self::MetricsReported(report) => Arc::make_mut(&mut profile.metrics).apply(report),
         }
         state.profile.take_if(|it| **it == DeviceProfileState::default());
     }

@@ -57,15 +57,20 @@ pub struct ReadingPosition {
 
 impl ReadingPosition {
     pub fn is_before(&self, other: &OrderedReading) -> bool {
-        let is_same_edge = self.is_former == other.position.is_former;
-        match self.seq.zip(other.position.seq).filter(|_| is_same_edge) {
+        self.precedes(&other.position, other.received_at)
+    }
+
+    /// Like [`Self::is_before`], for a reading at `other` that arrived at `received_at` or later.
+    pub fn precedes(&self, other: &Self, received_at: Timestamp) -> bool {
+        let is_same_edge = self.is_former == other.is_former;
+        match self.seq.zip(other.seq).filter(|_| is_same_edge) {
             Some((own, theirs)) => {
                 // An edge with a new or reverted disk uses lower numbers again.
-                let latest = other.received_at.max(other.position.at.unwrap_or_default());
+                let latest = received_at.max(other.at.unwrap_or_default());
                 own < theirs && self.at <= Some(latest.plus_millis(CORRECTION_JITTER_MS))
             }
-            None if is_same_edge => self.queue > other.position.queue && self.at <= other.position.at,
-            None => self.is_former && self.at <= other.position.at,
+            None if is_same_edge => self.queue > other.queue && self.at <= other.at,
+            None => self.is_former && self.at <= other.at,
         }
     }
 }

@@ -123,6 +123,7 @@ impl Aggregate {
             }
             Sum => Some(sums.sum()),
             Avg => Some(sums.avg),
+            Fraction if sums.count == 0 => Some(sums.avg),
             Fraction => Some(sums.sum() / sums.count as f64),
             Min => Some(sums.min),
             Max => Some(sums.max),

@@ -2,16 +2,18 @@
 
 mod coverage;
 mod groups;
+mod series;
 
 use std::sync::Arc;
 
 pub use groups::GroupBacktest;
 
 use super::context::RuleInput;
-use super::telemetry_input::InputOrigin;
+use super::telemetry_input::{InputOrigin, TelemetryInput};
 use super::{evaluate_rules, AlarmTransition, RuleEvalCache, TenantRules};
 use crate::device::{
-    apply, DeviceState, Event, RegistrationStatus, TelemetryMessage, TelemetryRecorded, TwinSection, TwinSectionChanged,
+    apply, DeviceState, Event, ProfileEvent, RegistrationStatus, TelemetryMessage, TelemetryRecorded, TwinSection,
+    TwinSectionChanged,
 };
 use crate::event_time::TimeSource;
 use crate::expr::{ExprValue, FieldPath, NameRoot};
@@ -47,6 +49,7 @@ pub struct Backtest {
     stored: coverage::TimeCoverage,
     /// The device's contribution to its group, if the rule has `per`.
     contribution: groups::GroupContribution,
+    series: series::MixedSeriesCheck,
 }
 
 impl Backtest {
@@ -63,6 +66,11 @@ impl Backtest {
         let mut backtest = Self {
             referenced_fields,
             contribution: groups::GroupContribution::new(from),
+            series: rules
+                .all
+                .first()
+                .map(|rule| series::MixedSeriesCheck::new(rule))
+                .unwrap_or_default(),
             ..Self::unregistered(key, rules)
         };
         let registered = Event::DeviceRegistered {
@@ -70,6 +78,8 @@ impl Backtest {
             automatic: false,
         };
         backtest.apply_event(&registered, from);
+        // Stored messages name their metrics, so any birth makes the evaluator keep the values.
+        backtest.state.profile.get_or_insert_default().birth = Some(Arc::default());
         for (section, json) in TwinSection::ALL.into_iter().zip(documents) {
             let Some(json) = json else { continue };
             let changed = TwinSectionChanged {
@@ -95,6 +105,7 @@ impl Backtest {
             measured: coverage::TimeCoverage::default(),
             stored: coverage::TimeCoverage::default(),
             contribution: groups::GroupContribution::default(),
+            series: series::MixedSeriesCheck::default(),
         }
     }
 
@@ -102,20 +113,29 @@ impl Backtest {
         self.add_batch([telemetry], at);
     }
 
+    /// Takes the values of Sparkplug B metrics from a message that precedes the backtest, without evaluating it.
+    pub fn add_earlier_message(&mut self, telemetry: TelemetryMessage, at: Timestamp) {
+        let (device, model) = (&self.key.device, None);
+        let recorded = recorded(0, telemetry);
+        let mut input = TelemetryInput::new(&recorded, &self.rules, InputOrigin { device, model, at });
+        let known = self.state.known_metrics();
+        if let Some(report) = known.and_then(|known| input.track_metrics(known, &self.rules, None)) {
+            let _ = apply(&mut self.state, &ProfileEvent::MetricsReported(report).into(), at);
+        }
+    }
+
+    /// Set if the rule has evaluated several series of the device as one.
+    pub fn warning(&self) -> Option<&str> {
+        self.series.warning.as_deref()
+    }
+
     /// Evaluates messages that were stored in one commit.
     pub fn add_batch(&mut self, batch: impl IntoIterator<Item = TelemetryMessage>, at: Timestamp) {
         self.advance_to(at);
         let mut events = Vec::new();
         for telemetry in batch {
-            let recorded = Event::TelemetryRecorded(Box::new(TelemetryRecorded {
-                seq: self.state.telemetry.last_seq + 1,
-                ordinal: 0,
-                will: false,
-                packet: None,
-                message_ids_max: 0,
-                packet_ids_max: 0,
-                telemetry,
-            }));
+            let seq = self.state.telemetry.last_seq + 1;
+            let recorded = Event::TelemetryRecorded(Box::new(recorded(seq, telemetry)));
             if apply(&mut self.state, &recorded, at).is_ok() {
                 events.push(recorded);
             }
@@ -141,6 +161,9 @@ impl Backtest {
                 };
                 self.measured.add(own.ok().flatten().map_or(at, |own| own.min(at)));
                 self.stored.add(at);
+                if let Some(data) = self.cache.get_or_refresh(device, &self.state, &self.rules) {
+                    self.series.add(&self.rules, data, reading);
+                }
             }
             for (name, has_value) in self.referenced_fields.iter_mut().filter(|(_, has_value)| !has_value) {
                 let has = |input: &RuleInput<'_>| !matches!(input.value(&name.steps), ExprValue::Null);
@@ -207,5 +230,17 @@ impl Backtest {
                 _ => {}
             }
         }
+    }
+}
+
+fn recorded(seq: u64, telemetry: TelemetryMessage) -> TelemetryRecorded {
+    TelemetryRecorded {
+        seq,
+        ordinal: 0,
+        will: false,
+        packet: None,
+        message_ids_max: 0,
+        packet_ids_max: 0,
+        telemetry,
     }
 }

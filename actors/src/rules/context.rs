@@ -12,8 +12,8 @@ use super::{Rule, RuleTrigger, TenantRules};
 use crate::device::{
     device_view, split_model, CloseCause, DeviceState, DeviceView, Event, TwinSection, TwinView, MODEL,
 };
-use crate::event_time::TimeError;
-use crate::expr::{value_of, Aggregate, ExprSubject, ExprValue, FieldPath, NameRoot, NotLoaded};
+use crate::event_time::{TimeError, TimeSource};
+use crate::expr::{value_of, Aggregate, AggregateInput, ExprSubject, ExprValue, FieldPath, NameRoot, NotLoaded};
 use crate::id::DeviceId;
 use crate::sums::RunningStats;
 use crate::time::Timestamp;
@@ -181,6 +181,7 @@ pub fn groups_of(rules: &TenantRules, view: DeviceView, twin: &TwinView) -> Vec<
 }
 
 /// An event that rules evaluate: telemetry, or a twin, session or message change.
+#[allow(clippy::large_enum_variant)] // a box would cost every message an allocation
 pub(super) enum RuleInput<'a> {
     Telemetry(TelemetryInput<'a>),
     Other(Json),
@@ -240,6 +241,11 @@ impl<'a> RuleInput<'a> {
     /// The event time for a rule; `None` if the ingestion time applies.
     pub fn event_time(&self, rule: &Rule) -> Result<Option<Timestamp>, TimeError> {
         match (self, &rule.time) {
+            // Metrics are sampled separately, so a later message can have an earlier time.
+            (Self::Telemetry(input), Some(source @ TimeSource::Device)) => {
+                let since = input.complete_since(rule).unwrap_or_default();
+                Ok(input.event_time(source)?.map(|at| at.max(since)))
+            }
             (Self::Telemetry(input), Some(source)) => input.event_time(source),
             _ => Ok(None),
         }
@@ -250,6 +256,13 @@ impl<'a> RuleInput<'a> {
         match self {
             Self::Telemetry(input) => input.value(steps),
             Self::Other(json) => ExprValue::of_json(crate::expr::lookup(json, steps)),
+        }
+    }
+
+    pub fn telemetry(&self) -> Option<&TelemetryInput<'a>> {
+        match self {
+            Self::Telemetry(input) => Some(input),
+            Self::Other(_) => None,
         }
     }
 
@@ -319,6 +332,14 @@ impl ExprSubject for EvalContext<'_> {
 }
 
 impl EvalContext<'_> {
+    /// The number that the input adds to a window or a detector.
+    pub fn new_value(&self, aggregate: &AggregateInput) -> Option<f64> {
+        match self.input {
+            Some(RuleInput::Telemetry(input)) if input.repeats(&aggregate.expr) => None,
+            _ => aggregate.value(self).ok().flatten(),
+        }
+    }
+
     fn of_device(&self, name: &FieldPath) -> Result<ExprValue<'_>, NotLoaded> {
         match self.subject {
             EvalSubject::Device(cached) => value_of(&cached.view, &cached.documents, name),

@@ -203,6 +203,12 @@ impl<'a> RuleEvaluator<'a> {
                 continue;
             }
             let _guard = QuarantineOnPanic(rule);
+            if input.telemetry().is_some_and(|it| it.is_unrelated_to(rule)) {
+                continue;
+            }
+            let updated = input.telemetry().and_then(|it| it.brought_up_to_date(rule));
+            let updated = updated.map(RuleInput::Telemetry);
+            let input = updated.as_ref().unwrap_or(input);
             let placement = self.place(rule, input);
             let alarm = self
                 .state
@@ -237,11 +243,7 @@ impl<'a> RuleEvaluator<'a> {
                 || matches!(rule.window, RuleWindow::Last(_))
                 || !edge::is_backlog(self.state, input, self.now)
             {
-                let values = rule
-                    .aggregates
-                    .iter()
-                    .map(|gathered| gathered.value(&context).ok().flatten());
-                let values: Vec<Option<f64>> = values.collect();
+                let values = Vec::from_iter(rule.aggregates.iter().map(|it| context.new_value(it)));
                 unevaluated::record_unaggregated(rule, &context, &values);
                 self.add_values(rule, (input, placement), &values);
             }

@@ -17,6 +17,7 @@ mod edge_scope;
 mod erasure;
 mod evaluator;
 mod group;
+mod known_metrics;
 mod outage;
 mod request;
 mod revisions;
@@ -44,6 +45,7 @@ pub use evaluator::{
     RECONNECT_GRACE_MS,
 };
 pub use group::{group_filter, id_of as group_id, is_group, merged, GroupVerdict, GroupWindow};
+pub use known_metrics::{KnownMetrics, MetricReport};
 pub use outage::{Outage, RecentOutages};
 pub use request::{decide, RuleRequest};
 pub use rule_set::{RuleSet, Tables, TenantRules};

@@ -51,6 +51,8 @@ pub struct TenantRules {
     pub(super) members: TwinProjection,
     /// The members of a message body that the rules read; `None` means the entire body.
     pub(super) body: Option<Vec<String>>,
+    /// The paths below `body` that the rules read.
+    pub(super) field_paths: BTreeSet<Vec<String>>,
 }
 
 impl RuleSet {
@@ -226,6 +228,7 @@ impl TenantRules {
             slo_alarms: Vec::new(),
             has_only_slos: false,
             members: TwinProjection::from_names(None, &names),
+            field_paths: all.iter().flat_map(|rule| rule.field_paths.clone()).collect(),
             all,
             tables,
             restore: RestoreState::default(),

@@ -1,14 +1,18 @@
 //! A telemetry message as rules see it. Its payload is decoded at most once, and only as far as needed.
 
 use std::cell::OnceCell;
+use std::rc::Rc;
 use std::sync::Arc;
 
 use dtdl::DeviceModel;
 
-use super::TenantRules;
+use super::definition::RuleWindow;
+use super::known_metrics::{MetricHistory, MetricVersion};
+use super::{KnownMetrics, MetricReport, Rule, TenantRules};
 use crate::device::TelemetryRecorded;
+use crate::edge::ReadingPosition;
 use crate::event_time::{TimeError, TimeSource};
-use crate::expr::{ExprNumber, ExprValue, ParsedBody, COMPONENT, CONFORMS};
+use crate::expr::{Expr, ExprNumber, ExprValue, FieldPath, ParsedBody, COMPONENT, CONFORMS};
 use crate::id::DeviceId;
 use crate::payload::{component_of, lookup_in_component, PayloadFormat, PayloadItem, SenmlReading};
 use crate::time::Timestamp;
@@ -24,6 +28,12 @@ pub(super) struct TelemetryInput<'a> {
     reading: Option<PayloadItem<'a>>,
     /// The readings that have the time of `reading`, which is the first of them.
     components: &'a [SenmlReading],
+    /// For Sparkplug B: supplies the metrics that `reading` lacks.
+    history: Option<Rc<MetricHistory>>,
+    /// The position of `reading` in its message.
+    index: usize,
+    /// See [`Self::brought_up_to_date`].
+    pub is_up_to_date: bool,
 }
 
 /// Where and when the events of a commit happened.
@@ -50,7 +60,85 @@ impl<'a> TelemetryInput<'a> {
             body: OnceCell::new(),
             reading: None,
             components: &[],
+            history: None,
+            index: 0,
+            is_up_to_date: false,
         }
+    }
+
+    /// Completes the readings of a Sparkplug B birth or data message from `known`. Returns what the message changes.
+    pub fn track_metrics(
+        &mut self,
+        known: &KnownMetrics,
+        rules: &TenantRules,
+        position: Option<ReadingPosition>,
+    ) -> Option<MetricReport> {
+        let is_birth = match (self.format, self.recorded.telemetry.stream.as_str()) {
+            (PayloadFormat::Sparkplug, "NBIRTH" | "DBIRTH") => true,
+            (PayloadFormat::Sparkplug, "NDATA" | "DDATA") => false,
+            _ => return None,
+        };
+        let readings: &[SenmlReading] = match self.body() {
+            ParsedBody::Whole(pack) => &pack.readings,
+            _ => &[],
+        };
+        let report = MetricReport::new(readings, is_birth, position, self.stored_at);
+        let history = MetricHistory::new(known, (&report, readings), &rules.field_paths, self.stored_at);
+        self.history = Some(Rc::new(history));
+        (!report.is_empty()).then_some(report)
+    }
+
+    /// Whether the rule knows some of its metrics, and this reading reports only others.
+    pub fn is_unrelated_to(&self, rule: &Rule) -> bool {
+        self.has_known_metrics()
+            && rule.field_paths.iter().any(|path| self.known(path).is_some())
+            && !rule.field_paths.iter().any(|path| self.has_field(path))
+    }
+
+    /// Whether all metrics of an aggregate's input are from earlier readings, so that its value has been counted.
+    pub fn repeats(&self, input: &Expr) -> bool {
+        if !self.has_known_metrics() {
+            return false;
+        }
+        let names = input.names();
+        let mut paths = names.iter().filter_map(FieldPath::body_path).peekable();
+        paths.peek().is_some() && !paths.any(|path| self.has_field(path))
+    }
+
+    pub fn has_known_metrics(&self) -> bool {
+        self.history.is_some()
+    }
+
+    /// For a condition on several metrics, one of which has overtaken this reading on its way from an edge: the input
+    /// with the newest value of each. The overtaking reading was evaluated without this one, so its result is void.
+    pub fn brought_up_to_date(&self, rule: &Rule) -> Option<TelemetryInput<'a>> {
+        let paths = &rule.field_paths;
+        let is_needed = self.has_known_metrics()
+            && paths.iter().any(|path| self.known(path).is_some_and(|it| it.is_newer))
+            && paths.iter().any(|path| *path != paths[0])
+            && rule.window == RuleWindow::None
+            && rule.time.is_none()
+            && rule.detection.is_none();
+        is_needed.then(|| TelemetryInput {
+            model: self.model.clone(),
+            body: OnceCell::new(),
+            history: self.history.clone(),
+            is_up_to_date: true,
+            ..*self
+        })
+    }
+
+    /// The earliest time at which all metrics of a rule without a window had their values.
+    pub fn complete_since(&self, rule: &Rule) -> Option<Timestamp> {
+        if !self.has_known_metrics() || rule.window != RuleWindow::None {
+            return None;
+        }
+        let known = rule.field_paths.iter().filter_map(|path| self.known(path));
+        known.filter(|it| !it.is_newer).map(|it| it.at).max()
+    }
+
+    fn known(&self, path: &[String]) -> Option<&MetricVersion> {
+        self.history.as_ref()?.get(path, self.index)
     }
 
     /// One input for each time of a SenML pack, with its first component; empty for other messages.
@@ -59,7 +147,12 @@ impl<'a> TelemetryInput<'a> {
             return Vec::new();
         };
         let times = pack.readings.chunk_by(|_, next| next.is_continuation());
-        times.map(|all| self.of_readings(all, &pack.body)).collect()
+        let inputs = times.enumerate().map(|(index, all)| TelemetryInput {
+            history: self.history.clone().filter(|_| !all[0].is_historical),
+            index,
+            ..self.of_readings(all, &pack.body)
+        });
+        inputs.collect()
     }
 
     /// For one of [`Self::readings`]: an input for each component of its time. Empty if there is only one.
@@ -94,6 +187,9 @@ impl<'a> TelemetryInput<'a> {
             body: OnceCell::new(),
             reading: components.first().map(|first| PayloadItem::Reading(first, pack)),
             components,
+            history: None,
+            index: 0,
+            is_up_to_date: false,
         }
     }
 
@@ -120,9 +216,10 @@ impl<'a> TelemetryInput<'a> {
         match steps {
             [first, rest @ ..] if first == "body" => {
                 ExprValue::of_json(lookup_in_component(component_of(telemetry), rest, |rest| {
-                    match self.reading {
-                        Some(reading) => reading.get(rest),
-                        None => self.body().get(self.members, rest),
+                    match (self.reading, self.known(rest)) {
+                        (Some(_), Some(known)) if self.is_up_to_date => Some(&known.value),
+                        (Some(reading), known) => reading.get(rest).or(known.map(|it| &it.value)),
+                        (None, _) => self.body().get(self.members, rest),
                     }
                 }))
             }

@@ -333,7 +333,9 @@ impl DeviceActor {
             command,
             Command::Rules(RuleRequest::Reevaluate | RuleRequest::ApplyEdits)
         );
-        if (tenant_rules.is_none() && self.head.rules.is_none()) || self.slot.key.device.is_internal() {
+        // The evaluator also keeps the values of metrics, for rules that do not exist yet.
+        let has_state = self.head.rules.is_some() || self.head.known_metrics().is_some();
+        if (tenant_rules.is_none() && !has_state) || self.slot.key.device.is_internal() {
             return;
         }
         let inputs = policy.local_edge.as_ref().and_then(|edge| {

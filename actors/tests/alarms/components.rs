@@ -89,3 +89,43 @@ fn an_alarm_names_the_component_unless_its_rule_does() {
     send_pack(&mut fixture, temperatures(20, 95));
     assert_eq!(fixture.values(), json!({ "body.t": 95, "component": "b:" }));
 }
+
+#[test]
+fn a_backtest_warns_about_series_that_arrive_separately() {
+    const LINES: &str = "application/vnd.influx.line-protocol";
+    const TEXT: &str = "text/vnd.holdfast.value";
+    let (root, boot, both) = (
+        "disk,path=/ value=95",
+        "disk,path=/boot value=5",
+        "disk,path=/ value=95\ndisk,path=/boot value=5",
+    );
+    for (filter, content_type, messages, remedy) in [
+        (
+            "",
+            LINES,
+            [("a", root), ("a", boot)],
+            Some("component = 'disk{path=/}'"),
+        ),
+        ("body.path = '/'", LINES, [("a", root), ("a", boot)], None),
+        ("", LINES, [("a", both), ("a", both)], None),
+        ("", LINES, [("a", root), ("b", "cpu,n=0 idle=1")], None),
+        ("", TEXT, [("a", "95"), ("b", "5")], Some("stream = 'a'")),
+        ("stream = 'a'", TEXT, [("a", "95"), ("b", "5")], None),
+    ] {
+        let fixture = RuleFixture::with_rule("full", json!({ "where": filter, "raise": "body.value > 90" }));
+        let is_warned_in_advance = fixture.rules.all[0].plain_value_warning().is_some();
+        assert_eq!(is_warned_in_advance, !filter.contains("stream"));
+        let mut backtest = actors::rules::Backtest::new(fixture.key, [None, None, None], fixture.rules, fixture.now);
+        for (stream, body) in messages {
+            let message = TelemetryMessage {
+                stream: stream.into(),
+                body: body.into(),
+                content_type: Some(content_type.into()),
+                ..TelemetryMessage::default()
+            };
+            backtest.add_message(message, fixture.now);
+        }
+        let found = backtest.warning().and_then(|warning| warning.split('"').nth(1));
+        assert_eq!(found, remedy, "{filter} {messages:?}");
+    }
+}

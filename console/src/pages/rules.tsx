@@ -279,6 +279,11 @@ function RulePreview({ rule, name }: { rule: Record<string, unknown> | undefined
             {!preview.is_complete && ' The result is partial: the range has more messages than a preview can read.'}
           </p>
           <NotEvaluated counts={preview.unevaluated} />
+          {preview.warnings?.map((warning) => (
+            <p key={warning}>
+              <Badge tone="warn">Warning</Badge> {warning}
+            </p>
+          ))}
           {preview.never_seen.length > 0 && (
             <p>
               <Badge tone="warn">Not found in any message</Badge> {preview.never_seen.join(', ')}. Check the field names.

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use actors::device::{DeviceView, RegistrationStatus, TwinSection};
 use actors::id::DeviceKey;
+use actors::payload::sparkplug::is_sparkplug;
 use actors::rules::{group_id, Backtest, BacktestAlarm, GroupBacktest, Rule, TenantRules};
 use cluster::api::{DeviceQuery, FoundDevice, TelemetryQuery, TelemetryRow};
 use futures::future::LocalBoxFuture;
@@ -21,6 +22,8 @@ const DEVICES_MAX: usize = 10_000;
 const MESSAGES_MAX: u64 = 1_000_000;
 const ITEMS_MAX: usize = 1_000;
 const PAGE_ROWS: u32 = 1_000;
+/// How many messages before the range are read for the values of a device's Sparkplug B metrics.
+const EARLIER_MESSAGES_MAX: u64 = 10_000;
 
 /// Evaluates a rule on telemetry. The result is incomplete if a limit or the deadline is reached.
 pub fn run(
@@ -89,6 +92,34 @@ fn evaluate_batch(backtest: &mut Backtest, batch: &mut Vec<TelemetryRow>) {
     if let Some(at) = batch.first().map(|row| row.enqueued_at) {
         backtest.add_batch(batch.drain(..).map(|row| row.telemetry), at);
     }
+}
+
+/// A metric keeps its value until it is reported again, which may be long after the start of the range. Returns
+/// false if the deadline has left no time for all messages.
+async fn add_earlier_messages(
+    client: TenantClient<'_>,
+    key: &DeviceKey,
+    before_seq: u64,
+    backtest: &mut Backtest,
+) -> Result<bool, TenantCallError> {
+    let mut next = Some(before_seq.saturating_sub(EARLIER_MESSAGES_MAX + 1));
+    while let Some(after_seq) = next.filter(|seq| seq + 1 < before_seq) {
+        if client.remaining() < RESPONSE_MARGIN {
+            return Ok(false);
+        }
+        let query = TelemetryQuery {
+            after_seq,
+            limit: PAGE_ROWS,
+            from: None,
+            to: None,
+        };
+        let page = client.telemetry(key, query).await?;
+        for row in page.rows.into_iter().filter(|row| row.seq < before_seq) {
+            backtest.add_earlier_message(row.telemetry, row.enqueued_at);
+        }
+        next = page.next;
+    }
+    Ok(true)
 }
 
 struct BacktestRun {
@@ -170,6 +201,13 @@ impl BacktestRun {
                 to: Some(read_to),
             };
             let page = client.telemetry(&key, query).await?;
+            if let Some(first) = page
+                .rows
+                .first()
+                .filter(|row| after_seq == 0 && is_sparkplug(&row.telemetry))
+            {
+                self.view.is_complete &= add_earlier_messages(client, &key, first.seq, &mut backtest).await?;
+            }
             let started = Instant::now();
             self.view.messages += page.rows.len() as u64;
             for row in page.rows {
@@ -199,6 +237,9 @@ impl BacktestRun {
             messages: self.view.messages - earlier_messages,
             is_relevant: backtest.referenced_fields.iter().any(|(_, has)| *has),
         }));
+        if self.view.warnings.is_empty() {
+            self.view.warnings.extend(backtest.warning().map(str::to_owned));
+        }
         if let Some(groups) = &mut self.groups {
             groups.add(&mut backtest);
         }

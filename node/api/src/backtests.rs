@@ -46,6 +46,9 @@ pub struct BacktestView {
     #[serde(default)]
     #[schema(required = true)]
     pub unevaluated: Vec<UnevaluatedView>,
+    /// Likely mistakes in the rule, each with its remedy.
+    #[serde(default)]
+    pub warnings: Vec<String>,
     /// `false` if a limit or the timeout was reached; the result then covers only the first devices.
     pub is_complete: bool,
     /// At most 1,000 alarms, ordered by device or group.

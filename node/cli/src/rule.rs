@@ -1,6 +1,7 @@
 //! `holdfast rule …`: manages the rules that raise alarms for devices.
 
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use node_api::backtests::{BacktestAlarmView, BacktestParams, BacktestView};
@@ -13,6 +14,9 @@ use super::failure::{CliError, Exit};
 use super::job::document;
 use super::output::{self, OutputMode};
 use super::value_parsers;
+
+/// How long `rule put` may test the saved rule on recent messages.
+const SAMPLE_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Args, Clone, Debug)]
 pub struct RuleNameArgs {
@@ -75,9 +79,18 @@ pub async fn run(command: RuleCommand, output: OutputMode) -> Result<(), CliErro
                 CliError::new(Exit::BadInput, "the rule has no name")
                     .advise("add name = \"hot-pump\" to the file, or pass --name hot-pump")
             })?;
-            let response = client(&target)?.put_rule(&name, &rule).await?;
-            for warning in response.body.warnings.iter().flatten() {
-                output::warn(&format!("warning: {warning}"));
+            let api = client(&target)?;
+            let response = api.put_rule(&name, &rule).await?;
+            warn(response.body.warnings.as_deref().unwrap_or_default());
+            let params = BacktestParams {
+                from: Some("-1h".to_owned()),
+                to: None,
+                timeout_ms: Some(SAMPLE_TIMEOUT.as_millis().to_string()),
+            };
+            // Only messages show that a rule mixes series. The rule is saved, so a failure here is no error.
+            let sample = tokio::time::timeout(SAMPLE_TIMEOUT, api.backtest_rule(&name, Some(&rule), params)).await;
+            if let Ok(Ok(sample)) = sample {
+                warn(&sample.body.warnings);
             }
             match output {
                 OutputMode::Json => output::json(&response.raw),
@@ -110,6 +123,7 @@ pub async fn run(command: RuleCommand, output: OutputMode) -> Result<(), CliErro
             };
             let response = client(&target)?.backtest_rule(&name, rule.as_ref(), params).await?;
             output.print(&response.raw, || print_backtest(&response.body));
+            warn(&response.body.warnings);
         }
         RuleCommand::Delete(one) => {
             client(&one.target)?.delete_rule(&one.name).await?;
@@ -120,6 +134,12 @@ pub async fn run(command: RuleCommand, output: OutputMode) -> Result<(), CliErro
         }
     }
     Ok(())
+}
+
+fn warn(warnings: &[String]) {
+    for warning in warnings {
+        output::warning(warning);
+    }
 }
 
 /// Returns the rule's name and definition. The name defaults to the file stem.

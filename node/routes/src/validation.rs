@@ -121,7 +121,7 @@ impl<'a> DeliveryValidator<'a> {
             .map(|(kind, name)| {
                 format!("this cluster has no {kind} destination {name:?}, so each edge must have it in its node.toml")
             });
-        tables.chain(destinations).collect()
+        tables.chain(destinations).chain(rule.plain_value_warning()).collect()
     }
 
     fn check_notification(&self, rule: &Rule, action: &NotificationAction) -> Result<(), DefinitionError> {

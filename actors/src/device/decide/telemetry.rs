@@ -198,10 +198,10 @@ impl DecisionContext<'_> {
             at: Some(self.now),
         };
         let position = uploaded.or_else(|| may_have_backlog().then_some(direct))?;
-        let mut rules = self.policy.rules.for_tenant(self.key.tenant)?.all.iter();
-        rules
-            .any(|rule| rule.on == RuleTrigger::Telemetry && !rule.runs_at_edge)
-            .then(|| EdgeEvent::ReadingPlaced(position).into())
+        let rules = self.policy.rules.for_tenant(self.key.tenant);
+        let mut rules = rules.into_iter().flat_map(|rules| &rules.all);
+        let is_evaluated = rules.any(|rule| rule.on == RuleTrigger::Telemetry && !rule.runs_at_edge);
+        (is_evaluated || self.state.known_metrics().is_some()).then(|| EdgeEvent::ReadingPlaced(position).into())
     }
 
     /// Records nothing if a message with the will's ID is already stored.

@@ -12,7 +12,7 @@ use crate::time::Timestamp;
 
 /// The watched values of a reading. Those that are not numbers are counted as unevaluated.
 pub(super) fn watched_values(rule: &Rule, context: &EvalContext<'_>) -> [Option<f64>; DETECTORS_MAX] {
-    let values = std::array::from_fn(|index| rule.aggregates.get(index)?.value(context).ok().flatten());
+    let values = std::array::from_fn(|index| context.new_value(rule.aggregates.get(index)?));
     unevaluated::record_unaggregated(rule, context, &values);
     values
 }

@@ -5,7 +5,7 @@ use serde_json::json;
 use super::super::telemetry_input::InputOrigin;
 use super::edits::LIVE_NOTE;
 use super::{RuleEvaluator, RULE_REMOVED_NOTE};
-use crate::device::{CloseCause, DeviceState, Event, Policy, Refusal};
+use crate::device::{CloseCause, DeviceState, Event, Policy, ProfileEvent, Refusal};
 use crate::edge::{AlarmRecord, EdgeEvent, EdgeState, EDGE_OFFLINE, EDGE_TIME_PROPERTY};
 use crate::id::{DeviceId, DeviceKey, GatewayId};
 use crate::rules::context::RuleInput;
@@ -251,9 +251,15 @@ impl<'a> RuleEvaluator<'a> {
         if !is_link_lost {
             let (device, at) = (&self.key.device, self.now);
             let model = self.cache.model(device, self.state, self.rules);
-            let input = RuleInput::from_event(event, self.rules, InputOrigin { device, model, at });
+            let mut input = RuleInput::from_event(event, self.rules, InputOrigin { device, model, at });
             if let (Some((_, RuleInput::Telemetry(input))), Some(tenant)) = (&input, &self.rules.tenant_name) {
                 input.count_problems(|| tenant);
+            }
+            if let (Some((_, RuleInput::Telemetry(input))), Some(known)) = (&mut input, self.state.known_metrics()) {
+                let position = self.position_of(input.recorded.seq);
+                if let Some(report) = input.track_metrics(known, self.rules, position) {
+                    self.push(ProfileEvent::MetricsReported(report).into());
+                }
             }
             return input;
         }

@@ -123,14 +123,19 @@ impl RuleEvaluator<'_> {
         self.outages.edge.map_or(self.now, |contact| contact.watermark)
     }
 
+    pub(super) fn position_of(&self, seq: u64) -> Option<ReadingPosition> {
+        let index = self.positions.binary_search_by_key(&seq, |it| it.0);
+        Some(self.positions[index.ok()?].1)
+    }
+
     /// `None` if the reading has no position, or if its event time puts it in order.
     pub(super) fn place(&self, rule: &Rule, input: &RuleInput<'_>) -> Option<Placement> {
         let RuleInput::Telemetry(telemetry) = input else {
             return None;
         };
-        let index = self.positions.binary_search_by_key(&telemetry.recorded.seq, |it| it.0);
-        let position = self.positions[index.ok()?].1;
-        let recent = self.order(rule).map_or(&[][..], |order| &order.recent);
+        let position = self.position_of(telemetry.recorded.seq)?;
+        let order = self.order(rule).filter(|_| !telemetry.is_up_to_date);
+        let recent = order.map_or(&[][..], |order| &order.recent);
         let mut placement = Placement {
             position,
             at: position.at.map_or(self.now, |at| at.min(self.now)),

@@ -2,6 +2,7 @@
 
 use super::super::context::{EvalContext, EvalSubject, RuleInput};
 use super::super::definition::{RuleWindow, GROUP_EXTRA_PANES};
+use super::super::telemetry_input::TelemetryInput;
 use super::super::verdict::RuleVerdict;
 use super::super::{GroupWindow, Pane, Rule, RuleTimers};
 use super::event_time::ReadingTime;
@@ -27,6 +28,9 @@ impl RuleEvaluator<'_> {
     /// Adds the values of a message to the window.
     pub(super) fn add_to_window(&mut self, rule: &Rule, input: &RuleInput<'_>, values: &[Option<f64>]) {
         if values.iter().all(Option::is_none) {
+            if self.changes_verdict_of_last_window(rule, input) {
+                self.evaluate_window(rule, Some(input), (Timestamp(0), Timestamp(u64::MAX)));
+            }
             return rule.undecided.record(false);
         }
         if rule.time.is_some() && rule.per.is_none() {
@@ -125,6 +129,19 @@ impl RuleEvaluator<'_> {
         }
     }
 
+    /// Whether a reading that adds nothing to a full `last` window reports a metric that the rule reads beside it.
+    fn changes_verdict_of_last_window(&self, rule: &Rule, input: &RuleInput<'_>) -> bool {
+        let is_reported = |input: &TelemetryInput<'_>| {
+            input.has_known_metrics() && rule.field_paths.iter().any(|path| input.has_field(path))
+        };
+        input.telemetry().is_some_and(is_reported)
+            && rule.window == RuleWindow::Last(self.panes(rule).len())
+            && self.head(rule).revision == rule.revision
+            && rule.time.is_none()
+            && !rule.uses_previous
+            && self.place(rule, input).is_none_or(|it| it.newer == 0)
+    }
+
     /// Evaluates the panes between two times. Returns whether the window was empty.
     pub(super) fn evaluate_window(
         &mut self,
@@ -173,14 +190,17 @@ impl RuleEvaluator<'_> {
         let is_empty = sums.iter().all(Option::is_none);
         let alarm = track.and_then(|track| track.alarm.as_deref()).filter(|_| is_current);
         let known = self.cache.get_or_refresh(&self.key.device, self.state, self.rules)?;
-        let context = EvalContext {
+        let mut context = EvalContext {
             subject: EvalSubject::Device(known),
             input,
-            sums: &sums,
+            sums: &[],
             detectors: &[],
             tables: &self.rules.tables,
         };
-        Some((RuleVerdict::of(rule, &context, is_empty, alarm), is_empty))
+        let metrics = self.state.known_metrics().filter(|_| is_current);
+        let is_filled = metrics.is_some_and(|it| it.fill_window(rule, &context, to, &mut sums));
+        context.sums = &sums;
+        Some((RuleVerdict::of(rule, &context, is_empty && !is_filled, alarm), is_empty))
     }
 
     /// Evaluates every window that has ended. Stops after an empty window, because the following ones would have the

@@ -1,0 +1,98 @@
+//! Detects a rule that mixes several series of a device. They share one alarm, so each can clear that of another.
+
+use std::collections::BTreeSet;
+
+use super::super::context::{DeviceEvalData, EvalContext, EvalSubject, RuleInput};
+use super::super::{Rule, RuleTrigger, TenantRules};
+use crate::expr::{Expr, ExprValue, FieldPath, NameRoot, COMPONENT};
+use crate::payload::is_field_path;
+
+const STREAM: &str = "stream";
+
+#[derive(Default)]
+pub(super) struct MixedSeriesCheck {
+    /// The fields that `raise` reads, each with the series of the first reading that had it.
+    fields: Vec<(FieldPath, BTreeSet<String>)>,
+    pub warning: Option<String>,
+}
+
+impl Rule {
+    /// A warning for a rule that would read the plain-text values of all streams, whether or not any has been sent yet.
+    pub fn plain_value_warning(&self) -> Option<String> {
+        let reads_value = self.field_paths.iter().any(|path| *path == ["value"]);
+        let is_mixed = self.on == RuleTrigger::Telemetry && !self.names().iter().any(names_series);
+        (reads_value && is_mixed).then(|| {
+            "if a device sends body.value on several streams, each can clear the alarm of another; select one, as in \
+             where = \"stream = 'sensor/temperature'\""
+                .to_owned()
+        })
+    }
+}
+
+impl MixedSeriesCheck {
+    pub fn new(rule: &Rule) -> Self {
+        let is_deliberate = rule.clear.iter().flat_map(Expr::names).any(|it| names_series(&it));
+        let names = rule.raise.iter().flat_map(Expr::names);
+        let fields = names.filter(|name| !is_deliberate && name.body_path().is_some_and(is_field_path));
+        Self {
+            fields: fields.map(|name| (name, BTreeSet::new())).collect(),
+            warning: None,
+        }
+    }
+
+    /// The components of one reading are evaluated together, so only series that arrive separately count.
+    pub fn add(&mut self, rules: &TenantRules, device: &DeviceEvalData, reading: &RuleInput<'_>) {
+        let Some(rule) = rules.all.first().filter(|_| self.warning.is_none()) else {
+            return;
+        };
+        let components = reading.components();
+        let mut selected = Vec::new();
+        for input in components.iter().chain(components.is_empty().then_some(reading)) {
+            let context = EvalContext {
+                subject: EvalSubject::Device(device),
+                input: Some(input),
+                sums: &[],
+                detectors: &[],
+                tables: &rules.tables,
+            };
+            let filter = rule.message_filter.as_ref();
+            if filter.is_none_or(|filter| filter.matches(&context) == Ok(true)) {
+                selected.extend(series_of(input).map(|series| (series, input)));
+            }
+        }
+        for (name, first) in &mut self.fields {
+            let with_field = selected
+                .iter()
+                .filter(|(_, input)| !matches!(input.value(&name.steps), ExprValue::Null));
+            let series: BTreeSet<String> = with_field.map(|(series, _)| series.clone()).collect();
+            if first.is_empty() {
+                *first = series;
+            } else if let Some((one, other)) = first.first().zip(series.first()).filter(|_| first.is_disjoint(&series))
+            {
+                self.warning = Some(format!(
+                    "device {} sends {name} separately for {one} and for {other}, so each can clear the alarm of the \
+                     other; write a rule for each, as in where = \"{one}\", or send them in one message (Telegraf: \
+                     layout = \"batch\")",
+                    device.view.id
+                ));
+            }
+        }
+    }
+}
+
+fn names_series(name: &FieldPath) -> bool {
+    let selects = |step: &String| [STREAM, COMPONENT, "properties"].contains(&step.as_str());
+    name.root == NameRoot::Event && name.steps.first().is_some_and(selects)
+}
+
+/// The condition that selects the series of a reading. The streams of Sparkplug B are types of messages instead.
+fn series_of(input: &RuleInput<'_>) -> Option<String> {
+    if matches!(input, RuleInput::Telemetry(it) if crate::payload::sparkplug::is_sparkplug(&it.recorded.telemetry)) {
+        return None;
+    }
+    [COMPONENT, STREAM].into_iter().find_map(|key| {
+        let value = input.value(&[key.to_owned()]);
+        let text = value.text()?.replace('\'', "''");
+        Some(format!("{key} = '{text}'"))
+    })
+}

@@ -1,0 +1,272 @@
+//! The last known values of a device's Sparkplug B metrics, with which rules complete a reading (`docs/adr/0158`).
+//!
+//! The stored types require [`crate::level::Level::PROFILES`], and the order of variants and fields is their format.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value as Json;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use super::context::EvalContext;
+use super::{Rule, RuleTrigger};
+use crate::edge::ReadingPosition;
+use crate::expr::{lookup, ExprSubject, ExprValue, FieldPath, NotLoaded};
+use crate::payload::SenmlReading;
+use crate::sums::RunningStats;
+use crate::time::Timestamp;
+
+/// Further metrics of a device stay unknown.
+const KNOWN_BYTES_MAX: usize = 1 << 20;
+/// What a metric counts in addition to its JSON.
+const METRIC_BYTES: usize = 80;
+/// A value with longer JSON is kept as NULL.
+const VALUE_BYTES_MAX: usize = 256;
+
+/// The values since the latest birth. It has all metrics, because a later rule may name one that never changes.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct KnownMetrics {
+    /// By the hash of the path. Each member of a template has its own entry.
+    values: BTreeMap<u64, KnownMetric>,
+    bytes: usize,
+}
+
+/// The current values in one message.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct MetricReport {
+    is_birth: bool,
+    /// Set if the device's edge may upload its messages in another order.
+    position: Option<ReadingPosition>,
+    values: BTreeMap<u64, (Timestamp, StoredMetricValue)>,
+}
+
+/// For each path that rules name: its value before a message, followed by its values in the message.
+pub(super) struct MetricHistory(BTreeMap<Vec<String>, Vec<MetricVersion>>);
+
+pub(super) struct MetricVersion {
+    /// The index of the first reading to which it applies.
+    from: usize,
+    pub at: Timestamp,
+    pub value: Json,
+    /// It is from a later message, which has overtaken this one.
+    pub is_newer: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+struct KnownMetric {
+    at: Timestamp,
+    value: StoredMetricValue,
+    position: Option<ReadingPosition>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+enum StoredMetricValue {
+    /// Parsing its text could change the last digit.
+    Float(f64),
+    Json(Box<str>),
+}
+
+/// A device whose body consists of known values.
+struct KnownMetricsSubject<'a> {
+    values: BTreeMap<&'a [String], Json>,
+    context: &'a EvalContext<'a>,
+}
+
+impl KnownMetrics {
+    /// The approximate size in memory, in bytes.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(crate) fn apply(&mut self, report: &MetricReport) {
+        if report.is_birth {
+            self.values.retain(|_, known| known.is_newer_than(report.position));
+            self.bytes = self.values.values().map(|known| known.value.bytes()).sum();
+        }
+        let position = report.position;
+        for (key, (at, value)) in &report.values {
+            if self.values.get(key).is_some_and(|known| known.is_newer_than(position)) {
+                continue;
+            }
+            self.bytes -= self.values.remove(key).map_or(0, |known| known.value.bytes());
+            if self.bytes + value.bytes() <= KNOWN_BYTES_MAX {
+                self.bytes += value.bytes();
+                let (at, value) = (*at, value.clone());
+                self.values.insert(*key, KnownMetric { at, value, position });
+            }
+        }
+    }
+
+    /// Gives each aggregate that has no value in the window that ends at `end` the value that has held throughout it.
+    /// Returns whether there was such an aggregate.
+    pub(super) fn fill_window(
+        &self,
+        rule: &Rule,
+        context: &EvalContext<'_>,
+        end: Timestamp,
+        sums: &mut [Option<RunningStats>],
+    ) -> bool {
+        if rule.on != RuleTrigger::Telemetry || sums.iter().all(Option::is_some) {
+            return false;
+        }
+        let mut values = BTreeMap::new();
+        for path in &rule.field_paths {
+            let known = self.get(path, None).filter(|it| rule.time.is_none() || it.at < end);
+            values.extend(known.map(|it| (path.as_slice(), it.value)));
+        }
+        let subject = KnownMetricsSubject { values, context };
+        let filter = rule.message_filter.as_ref();
+        if filter.is_some_and(|filter| filter.matches(&subject) != Ok(true)) {
+            return false;
+        }
+        let mut is_filled = false;
+        for (aggregate, stats) in rule.aggregates.iter().zip(sums) {
+            let names = aggregate.expr.names();
+            let mut paths = names.iter().filter_map(FieldPath::body_path);
+            if stats.is_none() && paths.any(|path| subject.values.contains_key(path)) {
+                let value = aggregate.value(&subject).ok().flatten();
+                *stats = value.map(|value| RunningStats::unchanged(end, value));
+                is_filled |= stats.is_some();
+            }
+        }
+        is_filled
+    }
+
+    /// The value at a path below `body`, for a message at `position`. The path may lead into an array.
+    fn get(&self, path: &[String], position: Option<ReadingPosition>) -> Option<MetricVersion> {
+        let mut key = 0;
+        let prefixes = path.iter().enumerate().filter_map(|(index, step)| {
+            key = xxh3_64_with_seed(step.as_bytes(), key);
+            Some((self.values.get(&key)?, &path[index + 1..]))
+        });
+        let (known, rest) = prefixes.max_by_key(|(known, _)| known.at)?;
+        let value = match &known.value {
+            StoredMetricValue::Float(number) => Json::from(*number),
+            StoredMetricValue::Json(text) => serde_json::from_str(text).unwrap_or_default(),
+        };
+        Some(MetricVersion {
+            from: 0,
+            at: known.at,
+            value: lookup(&value, rest).cloned().unwrap_or_default(),
+            is_newer: known.is_newer_than(position),
+        })
+    }
+}
+
+impl MetricReport {
+    /// `now` is the time of the readings that have none.
+    pub(super) fn new(
+        readings: &[SenmlReading],
+        is_birth: bool,
+        position: Option<ReadingPosition>,
+        now: Timestamp,
+    ) -> Self {
+        let mut report = Self {
+            is_birth,
+            position,
+            values: BTreeMap::new(),
+        };
+        for reading in readings.iter().filter(|reading| !reading.is_historical) {
+            report.add(0, reading.time.unwrap_or(now), &reading.body);
+        }
+        report
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        !self.is_birth && self.values.is_empty()
+    }
+
+    fn add(&mut self, key: u64, at: Timestamp, value: &Json) {
+        let Json::Object(members) = value else {
+            self.values.insert(key, (at, StoredMetricValue::of(value)));
+            return;
+        };
+        for (name, member) in members {
+            self.add(xxh3_64_with_seed(name.as_bytes(), key), at, member);
+        }
+    }
+}
+
+impl MetricHistory {
+    /// `report` was made from `readings` at `now`, and is not yet applied to `known`.
+    pub fn new(
+        known: &KnownMetrics,
+        (report, readings): (&MetricReport, &[SenmlReading]),
+        paths: &BTreeSet<Vec<String>>,
+        now: Timestamp,
+    ) -> Self {
+        let mut history = BTreeMap::new();
+        for path in paths {
+            let before = known.get(path, report.position);
+            let is_overtaken = before.as_ref().is_some_and(|it| it.is_newer);
+            let mut versions = Vec::from_iter(before.filter(|_| is_overtaken || !report.is_birth));
+            for (index, reading) in readings.iter().enumerate() {
+                let is_current = !is_overtaken && !reading.is_historical;
+                let Some(value) = reported(&reading.body, path).filter(|_| is_current) else {
+                    continue;
+                };
+                // The values of a birth hold together, whenever each has last changed.
+                let is_initial = report.is_birth && versions.is_empty();
+                versions.push(MetricVersion {
+                    from: if is_initial { 0 } else { index },
+                    at: reading.time.unwrap_or(now),
+                    value: value.clone(),
+                    is_newer: false,
+                });
+            }
+            if !versions.is_empty() {
+                history.insert(path.clone(), versions);
+            }
+        }
+        Self(history)
+    }
+
+    /// The value at `path` as of the reading with this index.
+    pub fn get(&self, path: &[String], index: usize) -> Option<&MetricVersion> {
+        let versions = self.0.get(path)?;
+        versions[..versions.partition_point(|it| it.from <= index)].last()
+    }
+}
+
+impl KnownMetric {
+    fn is_newer_than(&self, position: Option<ReadingPosition>) -> bool {
+        // An edge without a clock would otherwise stay behind the last direct connection forever.
+        let is_comparable = |(other, own): &(ReadingPosition, ReadingPosition)| other.at.is_some() || own.seq.is_some();
+        let both = position.zip(self.position).filter(is_comparable);
+        both.is_some_and(|(other, own)| other.precedes(&own, Timestamp(0)))
+    }
+}
+
+impl StoredMetricValue {
+    fn of(value: &Json) -> Self {
+        if let Some(number) = value.as_f64().filter(|_| value.is_f64()) {
+            return Self::Float(number);
+        }
+        let text = Some(value.to_string()).filter(|text| text.len() <= VALUE_BYTES_MAX);
+        Self::Json(text.as_deref().unwrap_or("null").into())
+    }
+
+    fn bytes(&self) -> usize {
+        match self {
+            Self::Float(_) => METRIC_BYTES,
+            Self::Json(text) => METRIC_BYTES + text.len(),
+        }
+    }
+}
+
+impl ExprSubject for KnownMetricsSubject<'_> {
+    fn value(&self, name: &FieldPath) -> Result<ExprValue<'_>, NotLoaded> {
+        match name.body_path() {
+            Some(path) => Ok(ExprValue::of_json(self.values.get(path))),
+            None => self.context.value(name),
+        }
+    }
+}
+
+/// `None` if the reading leaves the path unchanged. A template is reported member by member, and an array as a whole.
+fn reported<'a>(value: &'a Json, path: &[String]) -> Option<&'a Json> {
+    match (value, path) {
+        (Json::Object(members), [first, rest @ ..]) => reported(members.get(first)?, rest),
+        _ => Some(lookup(value, path).unwrap_or(&Json::Null)),
+    }
+}
