@@ -4,6 +4,7 @@
 """
 
 import contextlib
+import functools
 import json
 import os
 import signal
@@ -246,6 +247,7 @@ def survive(cloud: Stamp, edge: Stamp, damages: list[tuple[Callable[[Path], obje
             return False
 
         eventually("the edge has repaired itself", is_uploaded)
+        eventually("the edge has the device", functools.partial(site.has, device))
         Device(edge, device, key).publish("telemetry", [200, ""])
         site.plug()
         numbers, damaged = [it["body"][0] for it in site.stored(device)], site.local()["damaged"]
@@ -259,8 +261,10 @@ def survive(cloud: Stamp, edge: Stamp, damages: list[tuple[Callable[[Path], obje
 
 def damaged_tables(cloud: Stamp, edge: Stamp) -> None:
     def damage_blocks(directory: Path) -> None:
-        for tenth in range(1, 10):
-            overwrite(largest(directory / "state", "*.sst"), tenth / 10)
+        for table in (it for it in (directory / "state").glob("*.sst") if it.stat().st_size > 50_000):
+            # The heads of the buffer follow its records.
+            for share in (0.2, 0.5, 0.8, 0.97):
+                overwrite(table, share)
         # Otherwise the log would restore the rows.
         overwrite(largest(directory / "log", "*"), 0, 10 * MIB)
 

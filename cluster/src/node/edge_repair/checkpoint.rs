@@ -34,6 +34,18 @@ pub struct BufferCheckpoint {
     pub heads: OutboxHeads,
 }
 
+impl BufferCheckpoint {
+    /// The indexes cannot tell, because the stored index and the stored heads are separate rows.
+    pub fn has_later_heads_than(&self, other: &Self) -> bool {
+        // None of these decreases between two repairs.
+        let progress = |heads: &OutboxHeads| {
+            let positions = heads.queues.iter().map(|queue| queue.start + queue.end);
+            positions.sum::<u64>() + heads.uploaded + heads.dropped
+        };
+        progress(&self.heads) > progress(&other.heads)
+    }
+}
+
 /// `None` if the file is missing or damaged.
 pub fn read(dir: &Path) -> Option<BufferCheckpoint> {
     let body = file::read(&dir.join(FILE)).ok()??;
@@ -66,33 +78,67 @@ pub struct BufferCheckpointTask {
 
 impl BufferCheckpointTask {
     pub async fn run(&self, mut stop: StopSignal) -> Result<(), TaskError> {
+        // While the log is replayed, the file is ahead of the state.
+        let known_index = read(&self.dir).map_or(0, |known| known.index);
         tokio::select! {
             biased;
-            () = stop.stopped() => Ok(()),
-            ended = self.follow() => ended,
+            () = stop.stopped() => {}
+            ended = self.follow(known_index) => return ended,
         }
+        if let Some(shared) = self.shard() {
+            self.save(&shared, known_index).await;
+        }
+        Ok(())
     }
 
-    async fn follow(&self) -> Result<(), TaskError> {
+    fn shard(&self) -> Option<Arc<GroupShared>> {
+        let group = self.peers.groups().into_iter().find(|group| group.shard == SHARD)?;
+        Some(group.shared.clone())
+    }
+
+    async fn follow(&self, known_index: u64) -> Result<(), TaskError> {
         let shared = loop {
-            match self.peers.groups().into_iter().find(|group| group.shard == SHARD) {
-                Some(group) => break group.shared.clone(),
+            match self.shard() {
+                Some(shared) => break shared,
                 None => tokio::time::sleep(RETRY_PAUSE).await,
             }
         };
         let mut changes = shared.published().outbox.subscribe();
-        // While the log is replayed, the file is ahead of the state.
-        let known_index = read(&self.dir).map_or(0, |known| known.index);
         loop {
             changes.mark_unchanged();
-            let dir = self.dir.clone();
-            if let Some(checkpoint) = current(&shared).filter(|it| it.index >= known_index) {
-                if let Ok(Err(error)) = self.worker.call(move || write(&dir, &checkpoint)).await {
-                    tracing::debug!(%error, "failed to write the checkpoint of the buffer");
-                }
-            }
+            self.save(&shared, known_index).await;
             tokio::time::sleep(INTERVAL_MIN).await;
             changes.changed().await?;
+        }
+    }
+
+    async fn save(&self, shared: &GroupShared, known_index: u64) {
+        let dir = self.dir.clone();
+        if let Some(checkpoint) = current(shared).filter(|it| it.index >= known_index) {
+            if let Ok(Err(error)) = self.worker.call(move || write(&dir, &checkpoint)).await {
+                tracing::debug!(%error, "failed to write the checkpoint of the buffer");
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_outdated_row_is_recognized_despite_a_later_index() {
+        let checkpoint = |index, end, uploaded| {
+            let mut heads = OutboxHeads {
+                uploaded,
+                ..OutboxHeads::default()
+            };
+            heads.queues[2].end = end;
+            BufferCheckpoint { index, heads }
+        };
+        let file = checkpoint(53, 400, 200);
+        for (end, uploaded, is_outdated) in [(360, 200, true), (400, 0, true), (400, 200, false), (410, 200, false)] {
+            assert_eq!(file.has_later_heads_than(&checkpoint(55, end, uploaded)), is_outdated);
         }
     }
 }

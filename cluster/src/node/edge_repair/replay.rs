@@ -213,6 +213,8 @@ impl SalvagedGroup {
         Ok(match in_file {
             Some(known) if known.index > stored.index => vec![stored, known],
             Some(known) if known.index == stored.index || self.entries.contains_key(&(known.index + 1)) => vec![known],
+            // The newest version of the row is lost.
+            Some(known) if known.has_later_heads_than(&stored) => vec![known],
             _ => vec![stored],
         })
     }
