@@ -21,6 +21,8 @@ pub fn run_script_with(python: &str, script: &str, scenario: &str, env: &[(&str,
         .output();
     let (code, text) = exit_and_output(&output.expect("the program starts"));
     if code != 0 {
+        // The cause comes first, because a shortened report omits the middle of the output.
+        println!("{}", chaos::launcher::tail(&text, 8));
         // The directory is about to be deleted.
         for log in files_below(directory.path())
             .iter()
