@@ -2,6 +2,7 @@
 
 pub mod publisher;
 pub mod readings;
+pub mod sparkplug;
 
 use actors::rules::{DetectorInput, DetectorKind, DetectorSettings, DeviceRuleState};
 use chaos::harness::{ClusterLauncher, HarnessError, Interrupt};

@@ -11,6 +11,7 @@ use simulator::clients::within;
 use simulator::protocol::{SimConnectOptions, SimMqttVersion};
 use tokio::io::AsyncReadExt;
 
+use super::sparkplug::SEQUENCE_LENGTH;
 use crate::{workers, BenchArgs};
 
 pub const NATIVE_TOPIC: &str = "devices/{id}/telemetry";
@@ -20,9 +21,16 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const PUBACK_BYTES: usize = 4;
 
 pub struct BurstPublisher {
-    /// With their topics.
-    devices: Vec<(SimMqttClient, String)>,
+    devices: Vec<PublishingDevice>,
     payloads: Vec<Vec<u8>>,
+}
+
+struct PublishingDevice {
+    client: SimMqttClient,
+    id: String,
+    topic: String,
+    /// Each device sends the payloads in order.
+    next_payload: usize,
 }
 
 impl BurstPublisher {
@@ -39,9 +47,21 @@ impl BurstPublisher {
             let options = SimConnectOptions::new(&id, 0);
             let client = within(TIMEOUT, SimMqttClient::open(*endpoint, SimMqttVersion::V311, &options)).await;
             let client = client.map_err(|error| HarnessError::new("failed to connect a device", error))?;
-            devices.push((client, topic.replace("{id}", &id)));
+            devices.push(PublishingDevice {
+                client,
+                topic: topic.replace("{id}", &id),
+                id,
+                next_payload: number as usize * SEQUENCE_LENGTH,
+            });
         }
         Ok(Self { devices, payloads })
+    }
+
+    /// Queues a message with QoS 0 before the first burst of each device.
+    pub fn begin_with(&mut self, topic: &str, payload: &[u8]) {
+        for PublishingDevice { client, id, .. } in &mut self.devices {
+            client.publish(&topic.replace("{id}", id), None, &[], payload);
+        }
     }
 
     /// Warms up, then returns the CPU time of all nodes per message, in microseconds.
@@ -68,14 +88,17 @@ impl BurstPublisher {
             interrupt.check()?;
             let is_first = sent == 0;
             let is_last = !is_first && Instant::now() >= end;
-            for (client, topic) in &mut self.devices {
+            for device in &mut self.devices {
+                let client = &mut device.client;
                 if !is_first {
                     within(TIMEOUT, client.stream.read_exact(&mut acks))
                         .await
                         .map_err(failed)?;
                 }
                 for id in (1..=WINDOW).filter(|_| !is_last) {
-                    client.publish(topic, Some(id), &[], &self.payloads[sent % self.payloads.len()]);
+                    let payload = &self.payloads[device.next_payload % self.payloads.len()];
+                    client.publish(&device.topic, Some(id), &[], payload);
+                    device.next_payload += 1;
                     sent += 1;
                 }
                 client.flush().await.map_err(failed)?;

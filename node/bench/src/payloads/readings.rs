@@ -25,9 +25,13 @@ pub const FIELDS: [&str; 12] = [
 ];
 const READINGS: u32 = 997;
 
+pub fn value(reading: u32, field: u32) -> f64 {
+    f64::from((reading * 13 + field).wrapping_mul(2_654_435_761) % 100_000) / 1000.0
+}
+
 pub fn encoded(format: &str) -> Vec<Vec<u8>> {
     let encode = |reading: u32| {
-        let value = |field: u32| f64::from((reading * 13 + field).wrapping_mul(2_654_435_761) % 100_000) / 1000.0;
+        let value = |field| value(reading, field);
         let values: BTreeMap<_, _> = FIELDS.into_iter().zip((0..).map(value)).collect();
         let mut bytes = Vec::new();
         match format {
