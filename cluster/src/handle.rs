@@ -1,7 +1,9 @@
 //! The cluster API used by `node`: a single handle with plain types that hides Raft. Each service adds its own methods
 //! in `services`.
 
+mod audit;
 mod children;
+mod device_reads;
 mod edge_capacity;
 mod edge_children;
 mod edge_disk;
@@ -26,23 +28,16 @@ use std::time::Duration;
 
 use actors::audit::AuditOrigin;
 use actors::device::{Command, Refusal, RootId};
-use actors::id::{DeviceKey, GatewayId, NodeId, ShardId, ShardMap, TenantId};
+use actors::id::{DeviceKey, GatewayId, NodeId, ShardId, ShardMap};
 use actors::level::Level;
 use actors::ports::{CallError, CallResult, ReplyTo};
 use actors::shell::LivePolicy;
 use actors::time::Clock;
-use actors::wire::receipt::Receipt;
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
 use crate::admin::{self, AdminRejection, AnyAdminRequest, AnyAdminResponse};
-use crate::api::{
-    ArbiterHandle, ClusterStatus, FeedbackPage, MessagePage, MessageQuery, MessagesTaken, ReceiptState,
-    ReplicaStateDigest, TakeMessages, TelemetryPage, TelemetryQuery,
-};
-use crate::audit::{
-    self, AuditChainHead, AuditEvent, AuditReadRequest, AuditReadResponse, AuditSearch, AuditSearchResult, ChainId,
-};
+use crate::api::{ArbiterHandle, ClusterStatus, ReplicaStateDigest};
 use crate::catalog::{AccessControl, Catalog, CatalogCommand, Definitions, Tenants};
 use crate::fatal::FatalError;
 use crate::faults::Faults;
@@ -50,19 +45,13 @@ use crate::fitness::{NodeHealth, NodeHealthIssue, UnhealthyReason};
 use crate::freshness::Freshness;
 use crate::node::running::RunningNode;
 use crate::quota::{QuotaKind, QuotaTracker};
-use crate::requests::catalog::{
-    AdminCall, AuditedAdminCall, AuditedCatalogChange, ChangeCatalog, ReadAudit, WriteAuditRecords,
-};
-use crate::requests::devices::{ReadDeviceMessages, ReadFeedback, ReadReceipt, ReadTelemetry, TakeDeviceMessages};
+use crate::requests::catalog::{AdminCall, AuditedAdminCall, AuditedCatalogChange, ChangeCatalog};
 use crate::requests::protocol::{AnyRequest, RpcResult};
 use crate::requests::replicas::{GetDigest, MarkDigest};
 use crate::router::TraceSource;
 
 /// Delay before retrying a call that was definitely not committed.
 const RETRY_PAUSE: Duration = Duration::from_millis(15);
-/// Number of groups whose audit logs are searched concurrently. Each may return 2 MiB, most of which the merge
-/// discards.
-const AUDIT_SEARCH_CONCURRENCY: usize = 4;
 
 /// A handle to the local cluster node. Cheap to clone and usable from any thread.
 #[derive(Clone)]
@@ -196,86 +185,6 @@ impl Cluster {
         self.submit(device.clone(), command, reply);
         let result = tokio::time::timeout_at(end, rx).await;
         result.ok().and_then(Result::ok).unwrap_or(Err(CallError::Unknown))
-    }
-
-    /// Reads telemetry in seq order, after a linearizable read of the device.
-    pub async fn telemetry(
-        &self,
-        device: &DeviceKey,
-        query: TelemetryQuery,
-        deadline: Duration,
-    ) -> Result<TelemetryPage, CallError> {
-        let request = ReadTelemetry {
-            key: device.clone(),
-            query,
-        };
-        self.running.rpc.leader(self.shard_of(device), request, deadline).await
-    }
-
-    /// Reads a device's queued messages with their content, after a linearizable read of the device.
-    pub async fn messages(
-        &self,
-        device: &DeviceKey,
-        query: MessageQuery,
-        deadline: Duration,
-    ) -> Result<MessagePage, CallError> {
-        let request = ReadDeviceMessages {
-            key: device.clone(),
-            query,
-        };
-        self.running.rpc.leader(self.shard_of(device), request, deadline).await
-    }
-
-    /// Reads the delivery outcomes of a device's messages, in completion order.
-    pub async fn feedback(
-        &self,
-        device: &DeviceKey,
-        (after_seq, limit): (u64, u32),
-        deadline: Duration,
-    ) -> Result<FeedbackPage, CallError> {
-        let request = ReadFeedback {
-            key: device.clone(),
-            after_seq,
-            limit,
-        };
-        self.running.rpc.leader(self.shard_of(device), request, deadline).await
-    }
-
-    /// Fetches queued messages for delivery on a connection. Safe to retry.
-    ///
-    /// # Errors
-    /// `Refused(StaleSession)` if the connection has been superseded, or any read error.
-    pub async fn take_messages(
-        &self,
-        device: &DeviceKey,
-        take: TakeMessages,
-        deadline: Duration,
-    ) -> Result<MessagesTaken, CallError> {
-        let request = TakeDeviceMessages {
-            key: device.clone(),
-            take,
-        };
-        self.running.rpc.leader(self.shard_of(device), request, deadline).await
-    }
-
-    /// Looks up the state of the write that a receipt identifies.
-    pub async fn receipt(
-        &self,
-        tenant: TenantId,
-        receipt: Receipt,
-        deadline: Duration,
-    ) -> Result<ReceiptState, CallError> {
-        if !self.shard_map().contains(receipt.shard) {
-            return Ok(ReceiptState::Absent);
-        }
-        if self.running.tenants.borrow().stamps().version > 0 {
-            let request = crate::requests::devices::ReadTenantReceipt(tenant, receipt);
-            return self.running.rpc.leader(receipt.shard, request, deadline).await;
-        }
-        self.running
-            .rpc
-            .leader(receipt.shard, ReadReceipt(receipt), deadline)
-            .await
     }
 
     /// Returns one digest per replica, all at the same log index: `index` if given, or else a newly written marker. A
@@ -416,105 +325,6 @@ impl Cluster {
         // Rejected if a node on an older version has joined in the meantime.
         let raise = self.change_catalog(Some(by), CatalogCommand::RaiseLevel(level), deadline);
         Ok(if raise.await? { level } else { used })
-    }
-
-    /// Appends records to the audit log. A retry after an unknown outcome may duplicate them.
-    pub async fn write_audit_notes(&self, notes: Vec<AuditEvent>, deadline: Duration) -> Result<(), CallError> {
-        let request = WriteAuditRecords(notes);
-        self.running.rpc.leader(ShardId::CATALOG, request, deadline).await
-    }
-
-    /// Reads the audit log: linearizably from the leader, or from the current state of the replica on `node`.
-    ///
-    /// # Errors
-    /// Any read error; also `NotLeader` if `node` has no replica.
-    pub async fn audit(
-        &self,
-        request: AuditReadRequest,
-        node: Option<NodeId>,
-        deadline: Duration,
-    ) -> Result<AuditReadResponse, CallError> {
-        let rpc = &self.running.rpc;
-        let shard = request.shard();
-        let replica = node.is_some();
-        let request = ReadAudit { ask: request, replica };
-        match node {
-            Some(node) => rpc.node(node, request, deadline).await,
-            None => rpc.leader(shard, request, deadline).await,
-        }
-    }
-
-    /// Searches all audit chains and returns matching records in time order.
-    pub async fn audit_search(
-        &self,
-        search: AuditSearch,
-        order: audit::AuditOrder,
-        deadline: Duration,
-    ) -> Result<AuditSearchResult, CallError> {
-        let end = Instant::now() + deadline;
-        let groups: Vec<ShardId> = self.groups().collect();
-        let mut found = AuditSearchResult::default();
-        for chunk in groups.chunks(AUDIT_SEARCH_CONCURRENCY) {
-            let remaining = end.saturating_duration_since(Instant::now());
-            let parts = chunk
-                .iter()
-                .map(|shard| self.audit_search_in(*shard, &search, order, remaining));
-            let mut parts = futures::future::try_join_all(parts).await?;
-            parts.push(found);
-            found = audit::merge(parts, search.limit, order);
-        }
-        Ok(found)
-    }
-
-    async fn audit_search_in(
-        &self,
-        shard: ShardId,
-        search: &AuditSearch,
-        order: audit::AuditOrder,
-        deadline: Duration,
-    ) -> Result<AuditSearchResult, CallError> {
-        let search = Box::new(search.clone());
-        let request = match order {
-            audit::AuditOrder::OldestFirst => AuditReadRequest::Find { shard, search },
-            audit::AuditOrder::NewestFirst => AuditReadRequest::FindNewest { shard, search },
-        };
-        match self.audit(request, None, deadline).await? {
-            AuditReadResponse::Found(found) => Ok(found),
-            _ => Err(CallError::Unknown),
-        }
-    }
-
-    /// The heads of these tenants' audit chains, sorted by chain, from the leaders or from the replicas on `node`.
-    ///
-    /// # Errors
-    /// See [`Self::find_devices`]. Shards without a replica on `node` are skipped.
-    pub async fn audit_heads(
-        &self,
-        tenants: Vec<TenantId>,
-        node: Option<NodeId>,
-        deadline: Duration,
-    ) -> Result<Vec<(ChainId, AuditChainHead)>, CallError> {
-        let parts = self.groups().map(|shard| {
-            let tenants = tenants.clone();
-            async move {
-                match self
-                    .audit(AuditReadRequest::Heads { shard, tenants }, node, deadline)
-                    .await
-                {
-                    Ok(AuditReadResponse::Heads(heads)) => Ok(heads),
-                    Ok(_) => Err(CallError::Unknown),
-                    Err(CallError::NotLeader { .. }) if node.is_some() => Ok(Vec::new()),
-                    Err(error) => Err(error),
-                }
-            }
-        });
-        let mut heads = futures::future::try_join_all(parts).await?.concat();
-        heads.sort_by_key(|(chain, _)| *chain);
-        Ok(heads)
-    }
-
-    fn groups(&self) -> impl Iterator<Item = ShardId> {
-        self.shard_map().shards_and_catalog()
     }
 
     /// This node's copy of the catalog, which may be stale.
