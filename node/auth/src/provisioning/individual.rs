@@ -38,7 +38,7 @@ pub struct IndividualEnrollment {
 /// `None` if the registration id is invalid. It is case-insensitive.
 pub fn key(tenant: TenantId, registration: &str) -> Option<DeviceKey> {
     let id = DeviceId::of_enrollment(&registration.to_ascii_lowercase()).ok();
-    id.filter(|_| super::is_registration_id(registration))
+    id.filter(|_| super::registrant::is_registration_id(registration))
         .map(|id| DeviceKey::new(tenant, id))
 }
 

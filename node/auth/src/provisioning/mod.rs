@@ -7,10 +7,12 @@
 
 pub mod allocation;
 mod attempts;
+mod enrollment;
 mod existing;
 pub mod forwarding;
 pub mod individual;
 mod outcome;
+mod registrant;
 mod trace;
 
 use std::net::SocketAddr;
@@ -20,30 +22,29 @@ use std::time::Duration;
 use actors::audit::{bounded_text, AuditOrigin};
 use actors::device::{
     AuthProof, Command, CommandResponse, DeviceCredentials, Precondition, Refusal, RegistrationStatus, SecretKey,
-    SectionWrite, Thumbprint, TwinMatch, TwinSection, WriteOrigin,
+    SectionWrite, TwinMatch, TwinSection, WriteOrigin,
 };
 use actors::id::{DeviceId, DeviceKey, TenantId};
 use actors::ports::CallError;
 use actors::time::{Clock, Timestamp};
 use cluster::audit::AuditRecordKind;
-use cluster::catalog::{EnrollmentGroup, Reprovision, TenantRecord, Tenants};
+use cluster::catalog::{Reprovision, TenantRecord};
 use node_backend::Backend;
 use node_base::audit::{AuditBuffer, AuditDetails};
 use rustls::pki_types::CertificateDer;
 use serde::{Deserialize, Serialize};
-use serde_json::{json, Value};
-use sha2::{Digest as _, Sha256};
+use serde_json::json;
 use tokio::time::Instant;
 
+use self::enrollment::{is_renewal, EnrollmentMatch};
 use self::forwarding::{ForwardingEdge, RegistrationForwarder};
-use crate::identity::{sas, AuthFailure, Certificate};
-use crate::tls::{verify_with_ca, DeviceTrustStore};
+use crate::identity::{AuthFailure, Certificate};
+use crate::tls::DeviceTrustStore;
 
 pub use attempts::RegistrationRateLimiter;
 pub use outcome::{DeviceAssignment, RegistrationError, Substatus, NOT_ASSIGNED_TO_EDGE};
+pub use registrant::Registrant;
 
-/// Maximum length of a registration ID.
-const ID_LEN_MAX: usize = 128;
 /// Timeout of one registration attempt.
 const DEADLINE: Duration = Duration::from_secs(10);
 
@@ -76,112 +77,6 @@ impl std::fmt::Debug for Registrar {
     }
 }
 
-/// A device that requests registration, with its credentials.
-#[derive(Clone, Debug)]
-pub struct Registrant {
-    scope: ProvisioningScope,
-    /// The registration ID exactly as sent, because the device's key is derived from it.
-    pub id: String,
-    pub proof: AuthProof,
-    /// The client certificate chain; empty for token authentication.
-    pub chain: Vec<CertificateDer<'static>>,
-    /// Remote address and protocol, for the audit log.
-    origin: (String, &'static str),
-    /// The request's `payload` as JSON, for the audit log; empty if there is none.
-    request_payload: String,
-    /// Set during an attempt. Groups are ignored if there is one.
-    individual: Option<Box<individual::IndividualEnrollment>>,
-    /// The token as sent, which an edge passes on; empty for a certificate.
-    token: SecretKey,
-    edge: Option<ForwardingEdge>,
-}
-
-/// The enrollment group that authenticated a registrant.
-struct EnrollmentMatch {
-    id: String,
-    group: EnrollmentGroup,
-    /// The credentials to assign to the device.
-    credentials: DeviceCredentials,
-    /// The actor recorded in the audit log.
-    by: AuditOrigin,
-    /// The payload of the registration request.
-    request_payload: String,
-}
-
-impl Registrant {
-    /// Sets the remote address and protocol.
-    #[must_use]
-    pub fn origin(mut self, from: Option<SocketAddr>, protocol: &'static str) -> Self {
-        let from = from.map(|from| from.ip().to_canonical().to_string());
-        self.origin = (from.unwrap_or_default(), protocol);
-        self
-    }
-
-    /// Extracts the payload from the request body.
-    #[must_use]
-    pub fn with_payload(mut self, body: &[u8]) -> Self {
-        let body: Value = serde_json::from_slice(body).unwrap_or_default();
-        self.request_payload = match body.get("payload") {
-            None | Some(Value::Null) => String::new(),
-            Some(payload) => bounded_text(&json!({ "payload": payload })),
-        };
-        self
-    }
-
-    /// Uses the token if there is one, otherwise the certificate. `None` if the registration ID is invalid or there are
-    /// no usable credentials.
-    pub fn new(scope: ProvisioningScope, id: &str, token: &str, chain: &[CertificateDer<'static>]) -> Option<Self> {
-        if !token.is_empty() {
-            return Self::read(scope, id, token);
-        }
-        let certificate = Certificate::from_chain(chain, &DeviceTrustStore::default())?;
-        is_registration_id(id).then(|| Self {
-            scope,
-            id: id.to_owned(),
-            proof: AuthProof::Certificate {
-                sha1: certificate.sha1,
-                sha256: certificate.sha256,
-                authorised: false,
-            },
-            chain: chain.to_vec(),
-            origin: Default::default(),
-            request_payload: String::new(),
-            individual: None,
-            token: SecretKey(Vec::new()),
-            edge: None,
-        })
-    }
-
-    /// `None` if the registration ID is invalid, or the token is malformed or for another resource.
-    fn read(scope: ProvisioningScope, id: &str, text: &str) -> Option<Self> {
-        let token = sas::parse(text)?;
-        let named = token.policy.as_deref().is_none_or(|policy| policy == "registration");
-        let covers = token.covers(&format!("{}/registrations/{id}", scope.id));
-        let is_valid = is_registration_id(id) && named && covers;
-        is_valid.then(|| Self {
-            scope,
-            id: id.to_owned(),
-            proof: AuthProof::Signature {
-                signed: token.signed,
-                signature: token.signature,
-                expires_at: token.expires_at,
-            },
-            chain: Vec::new(),
-            origin: Default::default(),
-            request_payload: String::new(),
-            individual: None,
-            token: SecretKey(text.as_bytes().to_vec()),
-            edge: None,
-        })
-    }
-
-    /// The device to create if none exists. Its ID is lowercased, so that concurrent attempts create the same one.
-    fn device(&self) -> Result<DeviceKey, RegistrationError> {
-        let id = DeviceId::parse(&self.id.to_ascii_lowercase()).map_err(|_| RegistrationError::BadId)?;
-        Ok(DeviceKey::new(self.scope.tenant, id))
-    }
-}
-
 /// The operation requested for an already registered device. Part of the edge protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RegistrationOperation {
@@ -189,13 +84,6 @@ pub enum RegistrationOperation {
     Register,
     /// Query the registration status.
     QueryStatus,
-}
-
-/// Allows letters, digits and `-._:`. The last character must be a letter, a digit or `-`.
-fn is_registration_id(id: &str) -> bool {
-    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_' | b':');
-    let last = |byte: &u8| byte.is_ascii_alphanumeric() || *byte == b'-';
-    id.len() <= ID_LEN_MAX && id.bytes().all(is_allowed) && id.as_bytes().last().is_some_and(last)
 }
 
 impl Registrar {
@@ -514,59 +402,6 @@ impl Registrar {
         Ok(self.assignment(registrant, device, substatus, now))
     }
 
-    /// Finds the tenant's enrollment group that authenticates the registrant, and the credentials to assign. Either a
-    /// key derived from the group's key for this ID signed the token, or one of the group's CAs issued the certificate
-    /// for this ID.
-    fn enrollment(&self, registrant: &Registrant, now: Timestamp) -> Option<EnrollmentMatch> {
-        let (id, group, credentials) = match &registrant.individual {
-            Some(it) => {
-                it.credentials
-                    .verify(&registrant.proof, now, self.tolerance_secs)
-                    .ok()?;
-                (it.view.id.to_string(), it.as_group(), it.credentials.clone())
-            }
-            None => self.matching_group(registrant, now)?,
-        };
-        let by = AuditOrigin {
-            who: format!("enrollment:{id}"),
-            name: registrant.id.clone(),
-            from: registrant.origin.0.clone(),
-            node: self.backend.node(),
-            what: registrant.audited_operation(),
-            detail: String::new(),
-        };
-        Some(EnrollmentMatch {
-            id,
-            group,
-            credentials,
-            by,
-            request_payload: registrant.request_payload.clone(),
-        })
-    }
-
-    fn matching_group(
-        &self,
-        registrant: &Registrant,
-        now: Timestamp,
-    ) -> Option<(String, EnrollmentGroup, DeviceCredentials)> {
-        let (catalog, protection) = (self.backend.catalog(), self.backend.key_protection());
-        let tenant = registrant.scope.tenant;
-        let mut groups = catalog.groups_of(tenant).filter(|(_, group)| group.enabled);
-        groups.find_map(|(id, group)| {
-            let group = group
-                .with_plaintext_keys((tenant, id), protection)
-                .map_err(|error| tracing::warn!(group = id, %error, "failed to unwrap the enrollment group's keys; skipping the group"))
-                .ok()?;
-            let credentials = match group.derive(&registrant.id) {
-                Some(keys) => {
-                    let authenticated = keys.verify(&registrant.proof, now, self.tolerance_secs);
-                    authenticated.is_ok().then_some(keys)
-                }
-                None => certificate_credentials(&group, registrant, &self.backend.tenants().borrow()),
-            }; credentials.map(|credentials| (id.to_owned(), group, credentials))
-        })
-    }
-
     /// Writes the group's initial twin. Non-empty sections, written by an operator or an interrupted attempt, are
     /// preserved. After a concurrent write, the next attempt fills in what is still missing.
     async fn init_twin(
@@ -676,100 +511,5 @@ impl Registrar {
             substatus,
             at: now,
         }
-    }
-}
-
-impl EnrollmentMatch {
-    /// The writes that set the initial twin.
-    fn twin(&self) -> Vec<SectionWrite> {
-        let sections = [
-            (TwinSection::Desired, &self.group.desired),
-            (TwinSection::Tags, &self.group.tags),
-        ];
-        let write = |(section, json): (TwinSection, &String)| SectionWrite::replace(section, json.clone());
-        sections.into_iter().map(write).collect()
-    }
-
-    /// Attributes the command to the group in the audit log.
-    fn audited(&self, command: Command) -> Command {
-        Command::Audited {
-            by: Box::new(self.by.clone()),
-            command: Box::new(command),
-        }
-    }
-}
-
-/// Returns thumbprints of the certificate and of its CA; the latter identifies renewals. A certificate that names
-/// another tenant is rejected even if both tenants trust its issuer.
-fn certificate_credentials(
-    group: &EnrollmentGroup,
-    registrant: &Registrant,
-    tenants: &Tenants,
-) -> Option<DeviceCredentials> {
-    let own = registrant.chain.first()?;
-    let is_ours = |name: &str| {
-        tenants
-            .get(registrant.scope.tenant)
-            .is_some_and(|own| own.accepts_name(name))
-    };
-    let issued = |authority: &CertificateDer<'static>| {
-        let subject = verify_with_ca(authority, &registrant.chain)?;
-        let fits = subject.device.eq_ignore_ascii_case(&registrant.id) && subject.tenant.as_deref().is_none_or(is_ours);
-        fits.then(|| DeviceCredentials::Thumbprints {
-            primary: Some(Thumbprint(Sha256::digest(own).to_vec())),
-            secondary: Some(Thumbprint(Sha256::digest(authority).to_vec())),
-        })
-    };
-    let authorities = group.authorities.iter().map(|der| CertificateDer::from(der.clone()));
-    authorities.into_iter().find_map(|authority| issued(&authority))
-}
-
-fn is_renewal(presented: &DeviceCredentials, stored: &DeviceCredentials) -> bool {
-    let authority = |credentials: &DeviceCredentials| match credentials {
-        DeviceCredentials::Thumbprints { secondary, .. } => secondary.clone(),
-        DeviceCredentials::Keys { .. }
-        | DeviceCredentials::Issued(_)
-        | DeviceCredentials::Authority
-        | DeviceCredentials::Password(_) => None,
-    };
-    authority(presented).is_some() && authority(presented) == authority(stored)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn validates_registration_ids() {
-        for valid in ["reg1", "a-b.c_d:e", "Sn-007", "x-"] {
-            assert!(is_registration_id(valid), "{valid}");
-        }
-        let long = "x".repeat(ID_LEN_MAX + 1);
-        for invalid in ["", "a b", "a/b", "a.", "a_", "a#", "ä", &long] {
-            assert!(!is_registration_id(invalid), "{invalid}");
-        }
-    }
-
-    #[test]
-    fn token_is_scoped_to_one_registration() {
-        let scope = ProvisioningScope {
-            tenant: TenantId::DEFAULT,
-            id: "0ne00TEST01".into(),
-            hub: "hub.test".into(),
-        };
-        let token = |resource: &str, policy: &str| {
-            format!("SharedAccessSignature sr={resource}&sig=aGk%3D&se=4102444800{policy}")
-        };
-        let reads = |id: &str, token: &str| Registrant::read(scope.clone(), id, token).is_some();
-        let raw = token("0ne00TEST01/registrations/reg1", "&skn=registration");
-        assert!(reads("reg1", &raw));
-        assert!(reads("reg1", &token("0ne00TEST01%2Fregistrations%2Freg1", "")));
-        assert!(!reads("reg2", &raw));
-        assert!(!reads("reg1", &token("0ne00OTHER/registrations/reg1", "")));
-        assert!(!reads(
-            "reg1",
-            &token("0ne00TEST01/registrations/reg1", "&skn=iothubowner")
-        ));
-        assert!(!reads("reg1", "password"));
     }
 }
