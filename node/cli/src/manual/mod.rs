@@ -7,7 +7,6 @@ mod exit_codes;
 
 use clap::Command;
 
-use descriptions::PROSE;
 use exit_codes::exit_codes;
 
 /// Adds long descriptions and exit codes to the command and all its subcommands.
@@ -25,7 +24,8 @@ fn apply_help(command: Command, path: &str) -> Command {
     let path = if path == "status" { "cluster status" } else { path };
     let mut command = command;
     if command.get_long_about().is_none() {
-        if let (Some((_, prose)), Some(about)) = (PROSE.iter().find(|(name, _)| *name == path), command.get_about()) {
+        let description = descriptions::all().find(|(name, _)| *name == path);
+        if let (Some((_, prose)), Some(about)) = (description, command.get_about()) {
             let long = format!("{about}\n\n{prose}");
             command = command.long_about(long);
         }
@@ -92,7 +92,7 @@ mod tests {
     fn prose_belongs_to_commands_that_exist() {
         let mut known = Vec::new();
         leaves(&command(), "", &mut |path, _| known.push(path.to_owned()));
-        for (path, _) in PROSE {
+        for (path, _) in descriptions::all() {
             assert!(known.iter().any(|known| known == path), "there is no command {path}");
         }
     }
