@@ -6,6 +6,7 @@ use dtdl::DeviceModel;
 use serde_json::{json, Value as Json};
 
 use super::rule_set::Tables;
+use super::series::RaisingSeries;
 use super::telemetry_input::{InputOrigin, TelemetryInput};
 use super::AnomalyDetector;
 use super::{Rule, RuleTrigger, TenantRules};
@@ -33,6 +34,7 @@ pub(super) struct DeviceEvalData {
     pub applicable: Vec<bool>,
     /// For each rule, in order: the device's group.
     pub groups: Vec<Option<Box<str>>>,
+    raising: RaisingSeries,
 }
 
 /// The cached data is valid as long as this key is unchanged.
@@ -87,14 +89,17 @@ impl RuleEvalCache {
             connected: state.session.as_deref().is_some_and(|session| session.connected),
         };
         if self.0.as_ref().is_none_or(|cached| cached.cache_key != cache_key) {
-            self.0 = Some(Box::new(DeviceEvalData::new(
-                cache_key,
-                device_view(id, state)?,
-                state,
-                rules,
-            )));
+            let mut data = DeviceEvalData::new(cache_key, device_view(id, state)?, state, rules);
+            if let Some(previous) = self.0.take().filter(|it| it.cache_key.rules == rules.version) {
+                data.raising = previous.raising;
+            }
+            self.0 = Some(Box::new(data));
         }
         self.0.as_deref()
+    }
+
+    pub(super) fn raising_series(&mut self) -> Option<&mut RaisingSeries> {
+        self.0.as_deref_mut().map(|cached| &mut cached.raising)
     }
 }
 
@@ -122,6 +127,7 @@ impl DeviceEvalData {
             documents: TwinSection::ALL.map(document),
             applicable: Vec::new(),
             groups: Vec::new(),
+            raising: RaisingSeries::default(),
         };
         cached.with_applicable_rules(rules)
     }
@@ -172,6 +178,7 @@ pub fn groups_of(rules: &TenantRules, view: DeviceView, twin: &TwinView) -> Vec<
         documents: TwinSection::ALL.map(document),
         applicable: Vec::new(),
         groups: Vec::new(),
+        raising: RaisingSeries::default(),
     };
     let device = device.with_applicable_rules(rules);
     let all = rules.all.iter().zip(&device.groups).zip(&device.applicable);

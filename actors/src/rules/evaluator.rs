@@ -238,6 +238,9 @@ impl<'a> RuleEvaluator<'a> {
             } else if rule.window == RuleWindow::None {
                 let verdict = RuleVerdict::of(rule, &context, false, alarm);
                 let shown = reorder::reported_numbers(rule, &context);
+                if let Some(raising) = self.cache.raising_series() {
+                    raising.observe((index, rule), input, &verdict, self.key.device.as_str());
+                }
                 self.add_verdict(rule, (input, placement), verdict, &shown);
             } else if rule.time.is_some()
                 || matches!(rule.window, RuleWindow::Last(_))

@@ -22,6 +22,7 @@ mod outage;
 mod request;
 mod revisions;
 mod rule_set;
+mod series;
 mod state;
 mod stored_state;
 mod table;

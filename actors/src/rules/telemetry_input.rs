@@ -28,6 +28,8 @@ pub(super) struct TelemetryInput<'a> {
     reading: Option<PayloadItem<'a>>,
     /// The readings that have the time of `reading`, which is the first of them.
     components: &'a [SenmlReading],
+    /// For one of [`Self::components`]: all of them.
+    siblings: &'a [SenmlReading],
     /// For Sparkplug B: supplies the metrics that `reading` lacks.
     history: Option<Rc<MetricHistory>>,
     /// The position of `reading` in its message.
@@ -60,6 +62,7 @@ impl<'a> TelemetryInput<'a> {
             body: OnceCell::new(),
             reading: None,
             components: &[],
+            siblings: &[],
             history: None,
             index: 0,
             is_up_to_date: false,
@@ -166,6 +169,12 @@ impl<'a> TelemetryInput<'a> {
         }
     }
 
+    /// Whether the message has a reading of this component for the same time.
+    pub fn has_sibling(&self, component: &str) -> bool {
+        let mut siblings = self.siblings.iter();
+        siblings.any(|it| it.component.as_deref() == Some(component))
+    }
+
     /// See [`SenmlReading::is_historical`].
     pub fn is_historical(&self) -> bool {
         self.components.first().is_some_and(|reading| reading.is_historical)
@@ -187,6 +196,7 @@ impl<'a> TelemetryInput<'a> {
             body: OnceCell::new(),
             reading: components.first().map(|first| PayloadItem::Reading(first, pack)),
             components,
+            siblings: self.components,
             history: None,
             index: 0,
             is_up_to_date: false,

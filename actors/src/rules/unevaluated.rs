@@ -29,10 +29,12 @@ pub enum SkipReason {
     Arithmetic,
     TooManyRules,
     TooManyReadings,
+    /// Only nodes from [`crate::level::Level::PROFILES`] on can read it.
+    MixedSeries,
 }
 
 impl SkipReason {
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::Late,
         Self::UnreadableTime,
         Self::WrongType,
@@ -42,6 +44,7 @@ impl SkipReason {
         Self::Arithmetic,
         Self::TooManyRules,
         Self::TooManyReadings,
+        Self::MixedSeries,
     ];
 
     /// The name used in the API and in metrics.
@@ -56,6 +59,7 @@ impl SkipReason {
             Self::Arithmetic => "arithmetic",
             Self::TooManyRules => "too_many_rules",
             Self::TooManyReadings => "too_many_readings",
+            Self::MixedSeries => "mixed_series",
         }
     }
 
@@ -71,6 +75,7 @@ impl SkipReason {
             Self::Arithmetic => "a division by zero or an overflow",
             Self::TooManyRules => "the device has reached its limit of rules with a window, silence or an open alarm",
             Self::TooManyReadings => "one message or batch has more SenML readings than its rules can record",
+            Self::MixedSeries => "one component or stream ended the condition of another",
         }
     }
 }

@@ -129,3 +129,36 @@ fn a_backtest_warns_about_series_that_arrive_separately() {
         assert_eq!(found, remedy, "{filter} {messages:?}");
     }
 }
+
+#[test]
+fn a_series_that_ends_the_condition_of_another_is_counted() {
+    let pack = |values: &[(&str, u32)]| {
+        Value::from_iter(values.iter().map(|(name, t)| json!({ "bn": name, "n": "t", "v": t })))
+    };
+    let (hot, cold, other) = (pack(&[("a:", 95)]), pack(&[("a:", 20)]), pack(&[("b:", 20)]));
+    for (mut rule, packs, is_mixed) in [
+        (json!({}), [&hot, &other], true),
+        (json!({ "hold": "5m" }), [&hot, &other], true),
+        (json!({ "hold": "5m", "time": "device" }), [&hot, &other], true),
+        (json!({}), [&hot, &cold], false),
+        (json!({}), [&cold, &other], false),
+        (json!({}), [&temperatures(20, 95), &temperatures(20, 20)], false),
+        (json!({ "where": "component = 'a:'" }), [&hot, &other], false),
+        (json!({ "clear": "component = 'b:'" }), [&hot, &other], false),
+    ] {
+        rule["raise"] = "body.t > 80".into();
+        let mut fixture = RuleFixture::with_rule("hot", rule.clone());
+        for (number, pack) in packs.into_iter().enumerate() {
+            send_pack(&mut fixture, pack.clone());
+            fixture.write(TwinSection::Tags, json!({ "number": number }));
+        }
+        let counts = fixture.rules.all[0].unevaluated.counts();
+        let found = counts.iter().find(|it| it.reason.name() == "mixed_series");
+        let expected = "component = 'b:' ended the condition of component = 'a:'; select one of them with where";
+        assert_eq!(
+            found.map(|it| it.detail.as_str()),
+            is_mixed.then_some(expected),
+            "{rule} {packs:?}"
+        );
+    }
+}

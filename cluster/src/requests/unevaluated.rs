@@ -2,8 +2,9 @@
 //! [`actors::level::Level::UNEVALUATED`].
 
 use actors::id::TenantId;
+use actors::level::Level;
 use actors::ports::CallError;
-use actors::rules::SkipCount;
+use actors::rules::{SkipCount, SkipReason};
 use serde::{Deserialize, Serialize};
 
 use super::{NodeRequest, RequestService};
@@ -18,8 +19,13 @@ impl NodeRequest for CountUnevaluated {
     type Response = Vec<SkipCount>;
 
     async fn handle(self, service: &RequestService) -> Result<Vec<SkipCount>, CallError> {
-        let rule_set = service.policy.get().rules;
-        let rule = rule_set.for_tenant(self.tenant).and_then(|rules| rules.get(&self.rule));
-        Ok(rule.map(|rule| rule.unevaluated.counts()).unwrap_or_default())
+        let policy = service.policy.get();
+        let rule = policy
+            .rules
+            .for_tenant(self.tenant)
+            .and_then(|rules| rules.get(&self.rule));
+        let mut counts = rule.map(|rule| rule.unevaluated.counts()).unwrap_or_default();
+        counts.retain(|it| it.reason != SkipReason::MixedSeries || policy.active_jobs.level >= Level::PROFILES);
+        Ok(counts)
     }
 }

@@ -3,11 +3,10 @@
 use std::collections::BTreeSet;
 
 use super::super::context::{DeviceEvalData, EvalContext, EvalSubject, RuleInput};
+use super::super::series::{names_series, ReadingSeries};
 use super::super::{Rule, RuleTrigger, TenantRules};
-use crate::expr::{Expr, ExprValue, FieldPath, NameRoot, COMPONENT};
+use crate::expr::{Expr, ExprValue, FieldPath};
 use crate::payload::is_field_path;
-
-const STREAM: &str = "stream";
 
 #[derive(Default)]
 pub(super) struct MixedSeriesCheck {
@@ -20,7 +19,9 @@ impl Rule {
     /// A warning for a rule that would read the plain-text values of all streams, whether or not any has been sent yet.
     pub fn plain_value_warning(&self) -> Option<String> {
         let reads_value = self.field_paths.iter().any(|path| *path == ["value"]);
-        let is_mixed = self.on == RuleTrigger::Telemetry && !self.names().iter().any(names_series);
+        // A stream in `raise` does not help, because the condition is then false for every other stream.
+        let is_selected = self.message_filter.iter().chain(&self.clear).any(names_series);
+        let is_mixed = self.on == RuleTrigger::Telemetry && !is_selected;
         (reads_value && is_mixed).then(|| {
             "if a device sends body.value on several streams, each can clear the alarm of another; select one, as in \
              where = \"stream = 'sensor/temperature'\""
@@ -31,7 +32,7 @@ impl Rule {
 
 impl MixedSeriesCheck {
     pub fn new(rule: &Rule) -> Self {
-        let is_deliberate = rule.clear.iter().flat_map(Expr::names).any(|it| names_series(&it));
+        let is_deliberate = rule.clear.iter().any(names_series);
         let names = rule.raise.iter().flat_map(Expr::names);
         let fields = names.filter(|name| !is_deliberate && name.body_path().is_some_and(is_field_path));
         Self {
@@ -57,7 +58,7 @@ impl MixedSeriesCheck {
             };
             let filter = rule.message_filter.as_ref();
             if filter.is_none_or(|filter| filter.matches(&context) == Ok(true)) {
-                selected.extend(series_of(input).map(|series| (series, input)));
+                selected.extend(ReadingSeries::of(input).map(|series| (series.condition(), input)));
             }
         }
         for (name, first) in &mut self.fields {
@@ -78,21 +79,4 @@ impl MixedSeriesCheck {
             }
         }
     }
-}
-
-fn names_series(name: &FieldPath) -> bool {
-    let selects = |step: &String| [STREAM, COMPONENT, "properties"].contains(&step.as_str());
-    name.root == NameRoot::Event && name.steps.first().is_some_and(selects)
-}
-
-/// The condition that selects the series of a reading. The streams of Sparkplug B are types of messages instead.
-fn series_of(input: &RuleInput<'_>) -> Option<String> {
-    if matches!(input, RuleInput::Telemetry(it) if crate::payload::sparkplug::is_sparkplug(&it.recorded.telemetry)) {
-        return None;
-    }
-    [COMPONENT, STREAM].into_iter().find_map(|key| {
-        let value = input.value(&[key.to_owned()]);
-        let text = value.text()?.replace('\'', "''");
-        Some(format!("{key} = '{text}'"))
-    })
 }

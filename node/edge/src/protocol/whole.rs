@@ -30,6 +30,9 @@ pub struct RuleHealth {
     pub name: String,
     /// Since the edge has started, or the rule was edited.
     pub unevaluated: Vec<SkipCount>,
+    /// Not part of `unevaluated`, because an upstream of an earlier version could then not read the report.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub mixed_series: Option<SkipCount>,
     /// The number of evaluations, if none was true or false.
     pub undecided: u64,
     /// Whether the evaluation has failed, so that the edge no longer runs the rule.

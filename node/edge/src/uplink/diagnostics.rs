@@ -7,6 +7,7 @@ use std::time::Duration;
 use actors::edge::EdgeCommand;
 use actors::id::TenantId;
 use actors::ports::CallError;
+use actors::rules::SkipReason;
 use cluster::api::NotificationQuery;
 use cluster::requests::alarms::ListNotifications;
 use cluster::requests::delivery_errors::ListDeliveryErrors;
@@ -65,7 +66,12 @@ impl ReportPace {
 impl RuleHealth {
     /// Equal for two states that differ only in their counts and examples.
     fn kind(&self) -> impl PartialEq + '_ {
-        let reasons: Vec<_> = self.unevaluated.iter().map(|it| it.reason).collect();
+        let reasons: Vec<_> = self
+            .unevaluated
+            .iter()
+            .chain(&self.mixed_series)
+            .map(|it| it.reason)
+            .collect();
         let counts = [self.undecided, self.retrying, self.failed].map(|count| count > 0);
         (&self.name, reasons, self.is_disabled, counts)
     }
@@ -157,6 +163,11 @@ impl EdgeUplink {
             for count in &mut health.unevaluated {
                 count.detail = shortened(&count.detail, DETAIL_CHARS_MAX);
             }
+            let mixed = health
+                .unevaluated
+                .iter()
+                .position(|it| it.reason == SkipReason::MixedSeries);
+            health.mixed_series = mixed.map(|index| health.unevaluated.remove(index));
             all.insert(rule.name.as_str(), health);
         }
         let query = NotificationQuery {
@@ -202,7 +213,9 @@ impl EdgeUplink {
                     .get_or_insert_with(|| shortened(&dead.reason, DETAIL_CHARS_MAX));
             }
         }
-        let is_faulty = |it: &RuleHealth| it.problem().is_some() || !it.unevaluated.is_empty() || it.undecided > 0;
+        let is_faulty = |it: &RuleHealth| {
+            it.problem().is_some() || !it.unevaluated.is_empty() || it.mixed_series.is_some() || it.undecided > 0
+        };
         let mut faulty: Vec<_> = all.into_values().filter(is_faulty).collect();
         faulty.sort_by_key(|health| health.problem().is_none());
         let mut bytes = 0;

@@ -9,7 +9,8 @@ use super::view::printable;
 use crate::context::HttpRequestContext;
 
 pub(super) fn of_rule(health: RuleHealth) -> EdgeRuleView {
-    let unevaluated = health.unevaluated.into_iter().map(|it| UnevaluatedView {
+    let counts = health.unevaluated.into_iter().chain(health.mixed_series);
+    let unevaluated = counts.map(|it| UnevaluatedView {
         reason: it.reason.name().to_owned(),
         count: it.count,
         device: printable(it.device),
