@@ -102,6 +102,11 @@ fn may_change_applicable_rules(event: &Event) -> bool {
     ) || matches!(event, Event::Edge(event) if matches!(**event, EdgeEvent::Unassigned(_)))
 }
 
+/// Whether evaluating the same values again has no effect.
+fn depends_only_on_current_values(rule: &Rule) -> bool {
+    rule.window == RuleWindow::None && rule.time.is_none() && rule.detection.is_none() && rule.silent_ms.is_none()
+}
+
 /// Quarantines a rule if its evaluation panics, so that it cannot crash the process repeatedly.
 struct QuarantineOnPanic<'a>(&'a Rule);
 
@@ -203,13 +208,17 @@ impl<'a> RuleEvaluator<'a> {
                 continue;
             }
             let _guard = QuarantineOnPanic(rule);
-            if input.telemetry().is_some_and(|it| it.is_unrelated_to(rule)) {
+            // A metric may never change again, so a new rule, a new threshold or a manual clear cannot wait for that.
+            let is_unrelated = input.telemetry().is_some_and(|it| it.is_unrelated_to(rule));
+            let is_reading = input.telemetry().is_some_and(|it| it.is_reading());
+            if is_unrelated && !(is_reading && depends_only_on_current_values(rule)) {
                 continue;
             }
             let updated = input.telemetry().and_then(|it| it.brought_up_to_date(rule));
             let updated = updated.map(RuleInput::Telemetry);
             let input = updated.as_ref().unwrap_or(input);
-            let placement = self.place(rule, input);
+            // Known values are the newest, wherever the reading was in an edge's backlog.
+            let placement = self.place(rule, input).filter(|_| !is_unrelated);
             let alarm = self
                 .state
                 .rules

@@ -108,6 +108,11 @@ impl<'a> TelemetryInput<'a> {
         paths.peek().is_some() && !paths.any(|path| self.has_field(path))
     }
 
+    /// `false` for a whole message, to which the known values are not added.
+    pub fn is_reading(&self) -> bool {
+        self.reading.is_some()
+    }
+
     pub fn has_known_metrics(&self) -> bool {
         self.history.is_some()
     }

@@ -109,6 +109,14 @@ fn a_new_rule_sees_a_metric_that_has_not_changed_since_the_birth() {
 }
 
 #[test]
+fn a_new_rule_raises_its_alarm_although_its_metrics_never_change() {
+    let mut fixture = born(json!({ "raise": "body.C > 1" }), &[("A", 90.0, 0), ("B", 200.0, 0)]);
+    (fixture.rules, fixture.cache) = (rules(&[("r", json!({ "raise": BOTH }))]), RuleEvalCache::default());
+    assert_eq!(report(&mut fixture, &[("C", 1.0, 1)]), ["raised"]);
+    assert!(report(&mut fixture, &[("C", 2.0, 2)]).is_empty());
+}
+
+#[test]
 fn a_window_counts_each_report_once_and_keeps_an_unchanged_value() {
     let window = json!({ "tumbling": "1m" });
     let raise = "count(body.A) = 3 AND count(body.B) = 1 AND sum(body.A * body.B) = 12";
@@ -180,7 +188,6 @@ fn a_backtest_sees_the_values_from_before_its_range() {
     let fixture = RuleFixture::with_rule("r", json!({ "raise": BOTH }));
     let mut backtest = Backtest::new(fixture.key, [None, None, None], fixture.rules, fixture.now);
     backtest.add_earlier_message(message("NBIRTH", &[("A", 90.0, 0), ("B", 200.0, 0)]), fixture.now);
-    backtest.add_message(message("NDATA", &[("C", 1.0, 1)]), fixture.now);
     assert!(backtest.alarms.is_empty());
     backtest.add_message(message("NDATA", &[("A", 91.0, 2)]), fixture.now);
     assert_eq!((backtest.alarms.len(), backtest.warning()), (1, None));
@@ -199,4 +206,11 @@ fn the_known_values_are_bounded() {
     let bytes = fixture.state.known_metrics().unwrap().bytes();
     assert!((1_000_000..=1 << 20).contains(&bytes), "{bytes}");
     assert_eq!(report(&mut fixture, &[("A", 90.0, 2)]), ["raised"]);
+}
+
+#[test]
+fn a_message_without_metrics_clears_no_alarm() {
+    let mut fixture = born(json!({ "raise": "coalesce(body.A, 0) > 80" }), &[("A", 90.0, 0)]);
+    assert_eq!(fixture.changes(), ["raised"]);
+    assert!(report(&mut fixture, &[]).is_empty());
 }
