@@ -69,7 +69,10 @@ impl ProfileEvent {
             Self::TokenRevoked(_) => {}
             Self::MetricsReported(report) => Arc::make_mut(&mut profile.metrics).apply(report),
         }
-        state.profile.take_if(|it| **it == DeviceProfileState::default());
+        // The default allocates, and every Sparkplug B message comes here.
+        state
+            .profile
+            .take_if(|it| it.birth.is_none() && **it == DeviceProfileState::default());
     }
 }
 

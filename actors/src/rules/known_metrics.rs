@@ -2,6 +2,7 @@
 //!
 //! The stored types require [`crate::level::Level::PROFILES`], and the order of variants and fields is their format.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
@@ -18,7 +19,7 @@ use crate::time::Timestamp;
 
 /// Further metrics of a device stay unknown.
 const KNOWN_BYTES_MAX: usize = 1 << 20;
-/// What a metric counts in addition to its JSON.
+/// What a metric counts in addition to the JSON of a text or an array.
 const METRIC_BYTES: usize = 80;
 /// A value with longer JSON is kept as NULL.
 const VALUE_BYTES_MAX: usize = 256;
@@ -64,6 +65,8 @@ enum StoredMetricValue {
     /// Parsing its text could change the last digit.
     Float(f64),
     Json(Box<str>),
+    Integer(i64),
+    Boolean(bool),
 }
 
 /// A device whose body consists of known values.
@@ -85,14 +88,21 @@ impl KnownMetrics {
         }
         let position = report.position;
         for (key, (at, value)) in &report.values {
-            if self.values.get(key).is_some_and(|known| known.is_newer_than(position)) {
-                continue;
+            let entry = self.values.entry(*key);
+            if let Entry::Occupied(known) = &entry {
+                if known.get().is_newer_than(position) {
+                    continue;
+                }
+                self.bytes -= known.get().value.bytes();
             }
-            self.bytes -= self.values.remove(key).map_or(0, |known| known.value.bytes());
-            if self.bytes + value.bytes() <= KNOWN_BYTES_MAX {
-                self.bytes += value.bytes();
-                let (at, value) = (*at, value.clone());
-                self.values.insert(*key, KnownMetric { at, value, position });
+            let fits = self.bytes + value.bytes() <= KNOWN_BYTES_MAX;
+            self.bytes += if fits { value.bytes() } else { 0 };
+            let (at, value) = (*at, value.clone());
+            match (entry, fits.then_some(KnownMetric { at, value, position })) {
+                (Entry::Occupied(mut known), Some(new)) => *known.get_mut() = new,
+                (Entry::Occupied(known), None) => _ = known.remove(),
+                (Entry::Vacant(unknown), Some(new)) => _ = unknown.insert(new),
+                (Entry::Vacant(_), None) => {}
             }
         }
     }
@@ -142,6 +152,8 @@ impl KnownMetrics {
         let (known, rest) = prefixes.max_by_key(|(known, _)| known.at)?;
         let value = match &known.value {
             StoredMetricValue::Float(number) => Json::from(*number),
+            StoredMetricValue::Integer(number) => Json::from(*number),
+            StoredMetricValue::Boolean(flag) => Json::from(*flag),
             StoredMetricValue::Json(text) => serde_json::from_str(text).unwrap_or_default(),
         };
         Some(MetricVersion {
@@ -242,13 +254,16 @@ impl StoredMetricValue {
         if let Some(number) = value.as_f64().filter(|_| value.is_f64()) {
             return Self::Float(number);
         }
+        if let Some(scalar) = value.as_i64().map(Self::Integer).or(value.as_bool().map(Self::Boolean)) {
+            return scalar;
+        }
         let text = Some(value.to_string()).filter(|text| text.len() <= VALUE_BYTES_MAX);
         Self::Json(text.as_deref().unwrap_or("null").into())
     }
 
     fn bytes(&self) -> usize {
         match self {
-            Self::Float(_) => METRIC_BYTES,
+            Self::Float(_) | Self::Integer(_) | Self::Boolean(_) => METRIC_BYTES,
             Self::Json(text) => METRIC_BYTES + text.len(),
         }
     }

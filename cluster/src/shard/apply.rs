@@ -9,7 +9,7 @@ use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::Arc;
 
-use actors::device::{apply, DeviceState, Event, JobId, TwinSection, VersionFloor};
+use actors::device::{apply, DeviceState, Event, JobId, ProfileEvent, TwinSection, VersionFloor};
 use actors::expr::Fingerprint;
 use actors::id::{DeviceKey, ShardId, TenantId};
 use actors::time::Timestamp;
@@ -356,11 +356,10 @@ fn affects_rule_state(event: &Event) -> bool {
 
 /// Most items contain only telemetry and the rule and edge state derived from it.
 fn is_more_than_telemetry(item: &ShardBatchItem) -> bool {
-    !item.events.iter().all(|event| {
-        matches!(
-            event,
-            Event::TelemetryRecorded(_) | Event::RuleStateChanged(_) | Event::DetectorsUpdated(_) | Event::Edge(_)
-        )
+    !item.events.iter().all(|event| match event {
+        Event::TelemetryRecorded(_) | Event::RuleStateChanged(_) | Event::DetectorsUpdated(_) | Event::Edge(_) => true,
+        Event::Profile(event) => matches!(**event, ProfileEvent::MetricsReported(_)),
+        _ => false,
     })
 }
 

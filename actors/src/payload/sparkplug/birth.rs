@@ -111,16 +111,20 @@ impl BirthTable {
         positions.sort_unstable();
         positions.dedup();
         let mut properties = Vec::with_capacity(1);
-        let mut finish = |list: String| properties.push((METRICS_PROPERTY.to_owned(), list + "]"));
-        let mut list = String::from("[");
+        let mut finish = |mut list: Vec<u8>| {
+            list.push(b']');
+            properties.push((METRICS_PROPERTY.to_owned(), String::from_utf8(list).unwrap_or_default()));
+        };
+        let mut list = Vec::with_capacity(PROPERTY_BYTES_MAX.min(2 + positions.len() * METRIC_BYTES));
+        list.push(b'[');
         for metric in positions.into_iter().map(|position| &self.metrics[position]) {
             if list.len() > PROPERTY_BYTES_MAX {
-                finish(std::mem::replace(&mut list, String::from("[")));
+                finish(std::mem::replace(&mut list, vec![b'[']));
             } else if list.len() > 1 {
-                list.push(',');
+                list.push(b',');
             }
-            let entry = serde_json::to_string(&(&metric.name, metric.datatype, metric.alias));
-            list.push_str(&entry.unwrap_or_default());
+            // Writing to memory cannot fail.
+            let _ = serde_json::to_writer(&mut list, &(&metric.name, metric.datatype, metric.alias));
         }
         finish(list);
         (properties, is_complete)

@@ -28,6 +28,8 @@ pub const METRICS_PROPERTY: &str = "hf-metrics";
 pub const NAME_PROPERTY: &str = "hf-name";
 /// The total size of [`METRICS_PROPERTY`] in a message, which does not count against the limit for other properties.
 const METRICS_BYTES_MAX: usize = 1 << 20;
+/// A payload of this size cannot exceed the limit for values, even as an array of booleans.
+const SMALL_PAYLOAD_BYTES: usize = super::VALUES_MAX / 10;
 /// The stream of a node's death that belongs to another birth than the latest. Other streams are the message types.
 pub const STALE_DEATH_STREAM: &str = "NDEATH-stale";
 
@@ -54,6 +56,10 @@ pub(super) fn metrics_bytes(message: &TelemetryMessage) -> usize {
 
 /// `None` if an array may exceed the limit for values.
 pub(super) fn is_undecodable(message: &TelemetryMessage) -> Option<bool> {
+    // Only a payload that has been parsed gets this property.
+    if message.body.len() <= SMALL_PAYLOAD_BYTES && metrics_bytes(message) > 0 {
+        return Some(false);
+    }
     let may_expand = |metric: &WireMetric<'_>| matches!(metric.value, WireValue::Bytes(_) | WireValue::Template(_));
     match SparkplugPayload::parse(&message.body) {
         Ok(payload) => (!payload.metrics.iter().any(may_expand)).then_some(false),

@@ -21,6 +21,9 @@ impl RuleEvaluator<'_> {
         input: &RuleInput<'_>,
         is_selected: impl Fn(usize, &Rule) -> bool,
     ) {
+        if self.rules.all.is_empty() {
+            return;
+        }
         let readings = input.readings();
         self.evaluate_reading(on, input, &|index, rule| {
             is_selected(index, rule) && (readings.is_empty() || !rule.reads_fields)
