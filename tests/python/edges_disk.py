@@ -310,7 +310,7 @@ def repair_offline(cloud: Stamp, edge: Stamp) -> None:
 
 def lost_state(cloud: Stamp, edge: Stamp) -> None:
     """Damage takes the records of a raise, a clear and their actions, and leaves the devices."""
-    os.environ["HOLDFAST_STORAGE_FLUSH_INTERVAL"] = "10m"
+    edge.environment["HOLDFAST_STORAGE_FLUSH_INTERVAL"] = "10m"
     site, key = prepare(cloud, edge)
     assert site.store("bulk", [{"t": 90}]) < 300
     site.plug()
