@@ -4,10 +4,9 @@ import json
 import os
 import signal
 import sys
-from typing import Any
 
 from edge_site import Site
-from polling import eventually, poll
+from polling import eventually
 from raw_clients import RawMqtt, dial, string
 from stamp_cluster import Stamp, run_scenario
 
@@ -37,13 +36,6 @@ def streams(cluster: Stamp, device: str) -> list[str]:
     return [it["stream"] for it in cluster.request("GET", f"/api/v1/devices/{device}/telemetry?limit=1000")["items"]]
 
 
-def leader(cluster: Stamp) -> int:
-    def of_shard() -> Any:
-        return next(it["leader"] for it in cluster.request("GET", "/api/v1/cluster")["shards"])
-
-    return int(poll("the shard has a leader", of_shard, 60))
-
-
 def kills(cluster: Stamp, _: Stamp) -> None:
     cluster.create(nodes=3, shards=1)
     cluster.request("PUT", "/api/v1/devices/hub", {})
@@ -55,7 +47,7 @@ def kills(cluster: Stamp, _: Stamp) -> None:
         os.kill(cluster.file()["nodes"][node - 1]["pid"], signal.SIGKILL)
 
     for number, fault in enumerate(["leader", "leader with the connection", "all nodes"], 1):
-        victim = leader(cluster)
+        victim = cluster.await_leader()
         other = victim % 3 + 1
         hub = Qos2Client(cluster, other if fault == "leader" else victim, "hub")
         for packet_id, owner in owners.items():

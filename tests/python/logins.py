@@ -174,7 +174,8 @@ def edge(cloud: Stamp, spare: Stamp) -> None:
     site.api("PATCH", "devices/bridge", {"login": None, "login_token": TOKEN})
     site.proxy.is_plugged = True
     eventually("the child reaches upstream", lambda: bodies(cloud, "lamp", "acme") == [{"n": 0}, {"n": 2}])
-    assert site.api("GET", "devices/lamp")["gateway"] == "bridge" and bodies(cloud, "meter", "acme") == [1]
+    assert site.api("GET", "devices/lamp")["gateway"] == "bridge"
+    eventually("the meter reaches upstream", lambda: bodies(cloud, "meter", "acme") == [1])
     # A name that is taken upstream gets the gateway as a prefix, also on the edge.
     eventually("the child has another id", lambda: site.has("bridge.taken") and not site.has("taken"))
     eventually("its backlog follows it", lambda: bodies(cloud, "bridge.taken", "acme") == [{"n": 1}])

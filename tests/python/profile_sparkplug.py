@@ -107,16 +107,15 @@ def run_node(place: Place) -> Plant:
 
     plant.edge.update([psp.Metric(now(), TEMPERATURE, DataType.FLOAT, value=HOT)])
     sent = plant.report(*(aliased(name, it[1]) for name, it in VALUES.items()))
-    earlier = now() - 60_000
+    earlier = now() - 600_000
     plant.report(aliased(TEMPERATURE, HOT), aliased(TEMPERATURE, 5, earlier))
     first, _ = plc.await_stored("DDATA", 2)
     assert first["decoded"] == expected and base64.b64decode(first["body_base64"]) == sent
     node.await_alarm()
     plc.await_alarm()
-    query = (
-        f"SELECT line_1_temp, extract(epoch FROM time) * 1000 FROM telemetry WHERE device = '{plc.id}' ORDER BY time"
-    )
-    rows = sql(cloud, query)
+    query = f"SELECT line_1_temp, extract(epoch FROM time) * 1000 FROM telemetry WHERE device = '{plc.id}'"
+    # Both data messages can be from the same millisecond.
+    rows = sql(cloud, f"{query} ORDER BY time, seq")
     assert [row[0] for row in rows] == [5, 21.3, 21.3, HOT] and round(rows[0][1]) == earlier, rows
 
     plant.edge.update([psp.Metric(earlier, TEMPERATURE, DataType.FLOAT, value=5, is_historical=True)])
@@ -175,7 +174,7 @@ def failover(cluster: Stamp, restored: Stamp) -> None:
         return [row[0] for row in sql(cluster, query)]
 
     nodes = {it["id"]: it for it in cluster.file()["nodes"]}
-    leader = nodes.pop(cluster.request("GET", "/api/v1/cluster")["shards"][0]["leader"])
+    leader = nodes.pop(cluster.await_leader())
     holder = nodes[max(nodes)]
     plant = Plant(place, node, int(holder["mqtts"].split(":")[1]))
     plant.plc.await_stored("DBIRTH")

@@ -38,7 +38,7 @@ def run_device(place: Place) -> None:
         client.send_attributes({"firmware": "1.2"})
         device.await_reported("firmware", "1.2")
         device.desire(limits={"low": 1, "high": 2}, mode="eco")
-        eventually("the attributes arrive", lambda: updates)
+        eventually("the attributes arrive", lambda: any("mode" in it for it in updates))
         device.desire(limits={"high": 3}, mode=None)
         eventually("the change arrives", lambda: {"limits": {"low": 1, "high": 3}, "deleted": ["mode"]} in updates)
         client.request_attributes(["firmware"], ["limits"], lambda response, _: responses.append(response))

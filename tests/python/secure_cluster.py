@@ -54,8 +54,15 @@ def files_with(text: str, *directories: Path) -> list[Path]:
     """Searches for parts of the text, because compression can split it."""
     parts = re.findall(b".{12}", text.encode())
     assert parts, text
-    files = ((file, file.read_bytes()) for it in directories for file in it.rglob("*") if file.is_file())
-    return [file for file, content in files if any(part in content for part in parts)]
+
+    def has_part(file: Path) -> bool:
+        try:
+            content = file.read_bytes()
+        except FileNotFoundError:  # A running node has deleted it.
+            return False
+        return any(part in content for part in parts)
+
+    return [file for it in directories for file in it.rglob("*") if file.is_file() and has_part(file)]
 
 
 def assert_secrets_are_hidden(cluster: Stamp, *secrets: str) -> None:

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from local_cluster import LocalCluster
+from polling import poll
 
 
 @dataclass
@@ -75,6 +76,10 @@ class Stamp(LocalCluster):
             return self.send("GET", f"/readyz?tenant={tenant}").status == 200
         except OSError:
             return False
+
+    def await_leader(self) -> int:
+        """The leader of the first shard."""
+        return int(poll("a leader", lambda: self.request("GET", "/api/v1/cluster")["shards"][0]["leader"], 60))
 
     def metric(self, name: str) -> float:
         lines = self.request("GET", "/metrics").splitlines()
