@@ -24,7 +24,8 @@ run({
     await page.getByRole('heading', { name: 'plug' }).waitFor();
     assert.equal((await api('GET', 'profiles/plug')).source, SOURCE);
 
-    // The editor must not overwrite a concurrent change.
+    // The editor must not overwrite a change that is made after it has loaded the profile.
+    await page.getByRole('button', { name: 'Save', exact: true }).waitFor();
     await api('PUT', 'profiles/plug', { source: `${SOURCE}# changed\n` });
     await click(page, 'Save');
     await page.getByText(/^Not saved/).waitFor();
@@ -58,6 +59,8 @@ run({
     for (const text of Object.values(values)) await page.locator('.readings').getByText(text, { exact: true }).waitFor();
 
     await go(page, 'profiles/plug', 'plug');
+    // The device's page also has a matching heading and a Delete button.
+    await page.getByLabel(/^Source/).waitFor();
     await click(page, 'Delete');
     await page.getByText('1 device can no longer connect').waitFor();
     await page.getByRole('dialog').getByRole('button', { name: 'Delete' }).click();
