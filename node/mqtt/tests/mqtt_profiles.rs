@@ -196,6 +196,7 @@ fn a_message_waits_for_its_variable_which_outlives_the_session() {
         plug.subscribe(&[("cmnd/+/+", QoS::AtMostOnce)]).await;
         send_named(&bench, "plug", ("POWER", "OFF"));
         assert_eq!(plug.downlink().await, "cmnd/kitchen/POWER OFF");
+        eventually("the message is settled", || queue().is_empty()).await;
 
         let (mut plug, _) = Client5::open(&bench, "plug", |it| it.last_will = will("tele/hall/LWT", "")).await;
         plug.subscribe(&[("cmnd/all/#", QoS::AtMostOnce), ("cmnd/hall/#", QoS::AtMostOnce)])

@@ -178,6 +178,7 @@ fn only_the_death_of_the_current_birth_counts() {
         node.send("DBIRTH/n/b", payload(2, &[])).await;
         node.send("NDEATH/n", payload(0, &[("bdSeq", 99, 3)])).await;
         node.send("DDEATH/n/b", payload(3, &[])).await;
+        until_stored(&bench, "a", 1).await;
         assert_eq!(until_stored(&bench, "b", 2).await[1], "DDEATH {}");
         eventually("b is offline", || !is_online(&bench, "b")).await;
         assert!(is_online(&bench, "a"));
