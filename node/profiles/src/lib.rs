@@ -23,6 +23,7 @@ mod uplink;
 
 use std::sync::Arc;
 
+pub use actors::payload::sparkplug::NAME_PROPERTY;
 pub use actors::payload::TOPIC_PROPERTY;
 pub use bindings::Bindings;
 pub use built_in::{built_in, BUILT_IN_NAMES};
@@ -42,8 +43,6 @@ pub const PROFILES_MAX: usize = 64;
 /// Maximum number of `[[publish]]` entries per profile.
 pub const ENTRIES_MAX: usize = 32;
 pub const SOURCE_BYTES_MAX: usize = 32 * 1024;
-/// The property of a cloud-to-device message that fills `{name}`.
-pub const NAME_PROPERTY: &str = "hf-name";
 
 /// A compiled profile.
 #[derive(Debug)]

@@ -70,7 +70,8 @@ pub struct TelemetryFields {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UplinkProblem {
-    /// For metrics: `payload`, `child`, `time`, `message_id`, `rid` or `thing`.
+    /// For metrics: `payload`, `child`, `time`, `message_id`, `rid` or `thing`. Callers add `patch`, `registration`
+    /// and `connection`.
     pub label: &'static str,
     pub detail: String,
 }
@@ -82,6 +83,14 @@ pub fn problem_property(detail: &str) -> (String, String) {
 }
 
 impl TelemetryFields {
+    /// The fields of a message that is stored under its topic.
+    pub fn unmapped(topic: &str) -> Self {
+        Self {
+            stream: stream_name(topic),
+            ..Self::default()
+        }
+    }
+
     /// Completes a message that has its body and what the protocol carried.
     pub fn apply(self, topic: &str, message: &mut TelemetryMessage) {
         message.stream = self.stream;
@@ -320,10 +329,7 @@ impl PublishEntry {
 }
 
 fn stored_by_topic(topic: &str) -> UplinkAction {
-    UplinkAction::Telemetry(TelemetryFields {
-        stream: stream_name(topic),
-        ..TelemetryFields::default()
-    })
+    UplinkAction::Telemetry(TelemetryFields::unmapped(topic))
 }
 
 fn problem(label: &'static str, detail: impl Into<String>) -> UplinkProblem {

@@ -24,7 +24,7 @@ use wire::{invalid, WireMetric, WireValue};
 pub const CONTENT_TYPE: &str = "application/x-sparkplug-b";
 /// A JSON array of `[name, data type, alias]`. The property repeats if the list is long.
 pub const METRICS_PROPERTY: &str = "hf-metrics";
-/// The property of a queued message that names its metric.
+/// The property of a queued message that names its metric, or fills `{name}` in the topic of another profile.
 pub const NAME_PROPERTY: &str = "hf-name";
 /// The total size of [`METRICS_PROPERTY`] in a message, which does not count against the limit for other properties.
 const METRICS_BYTES_MAX: usize = 1 << 20;

@@ -2,13 +2,12 @@
 
 use prost::encoding::{decode_key, decode_varint, WireType};
 
+use crate::event_time::PLAUSIBLE_EPOCH_MS;
 use crate::payload::{PayloadError, ValueBudget};
 use crate::time::Timestamp;
 
 /// Names repeat in readings and in the rows of a data set, so their length is limited.
 pub(super) const NAME_BYTES_MAX: usize = 512;
-/// September 2001 to 2100. Other times come from a clock that was not set.
-const PLAUSIBLE_EPOCH_MS: std::ops::Range<u64> = 1_000_000_000_000..4_102_444_800_000;
 /// Marks an envelope whose body is the real payload.
 const COMPRESSED_UUID: &[u8] = b"SPBV1.0_COMPRESSED";
 

@@ -14,9 +14,7 @@ use cluster::child_ids;
 use cluster::quota::billable_messages;
 use node_api::webhooks::WebhookResult;
 use node_base::observe::mqtt::{PROFILE_FALLBACKS, PROFILE_MESSAGES};
-use node_profiles::{
-    problem_property, stream_name, Bindings, Profile, TelemetryFields, Uplink, UplinkAction, UplinkProblem,
-};
+use node_profiles::{problem_property, Bindings, Profile, TelemetryFields, Uplink, UplinkAction, UplinkProblem};
 
 use crate::context::{unexpected_reply, HttpRequestContext};
 use crate::ingest;
@@ -150,10 +148,7 @@ impl WebhookDelivery<'_> {
     /// Makes the request telemetry, unless it already is.
     fn fall_back(&mut self, label: &'static str, detail: String) {
         if !matches!(self.uplink.action, UplinkAction::Telemetry(_)) {
-            self.uplink.action = UplinkAction::Telemetry(TelemetryFields {
-                stream: stream_name(self.topic),
-                ..TelemetryFields::default()
-            });
+            self.uplink.action = UplinkAction::Telemetry(TelemetryFields::unmapped(self.topic));
         }
         self.uplink.problem = Some(Box::new(UplinkProblem { label, detail }));
     }

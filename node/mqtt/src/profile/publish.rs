@@ -3,9 +3,7 @@
 //! A publish that its entry cannot be applied to is stored as telemetry, with the reason in a property.
 
 use actors::device::{check_section_write, SectionWrite, TwinMatch, TwinSection, WriteMode};
-use node_profiles::{
-    problem_property, stream_name, SparkplugTopic, TelemetryFields, Uplink, UplinkAction, UplinkProblem,
-};
+use node_profiles::{problem_property, SparkplugTopic, TelemetryFields, Uplink, UplinkAction, UplinkProblem};
 use node_trace::TraceEventKind;
 use rmqtt_codec::types::Publish;
 use rmqtt_codec::v5::PublishAckReason;
@@ -21,17 +19,9 @@ use crate::response::ResponseTo;
 use crate::trace::packets;
 use crate::trace::rejections::tenant_name;
 
-/// The fields of a message that is stored under its topic.
-pub(super) fn unmapped_fields(topic: &str) -> TelemetryFields {
-    TelemetryFields {
-        stream: stream_name(topic),
-        ..TelemetryFields::default()
-    }
-}
-
 /// Stores the publish under its topic instead.
 fn fall_back(uplink: &mut Uplink, topic: &str, label: &'static str, detail: String) {
-    uplink.action = UplinkAction::Telemetry(unmapped_fields(topic));
+    uplink.action = UplinkAction::Telemetry(TelemetryFields::unmapped(topic));
     uplink.problem = Some(Box::new(UplinkProblem { label, detail }));
 }
 
@@ -121,7 +111,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
             return false;
         };
         let mut message = message_in(&publish);
-        unmapped_fields(&publish.topic).apply(&publish.topic, &mut message);
+        TelemetryFields::unmapped(&publish.topic).apply(&publish.topic, &mut message);
         if !self.write_reported(publish, child.clone(), ResponseTo::Profile(to), update) {
             return false;
         }
@@ -164,7 +154,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
             ResolvedChild::Child(child) => uplink.child = Some(child),
             // The presence of the connected device is its connection.
             ResolvedChild::Own if matches!(uplink.action, UplinkAction::Presence { .. }) => {
-                uplink.action = UplinkAction::Telemetry(unmapped_fields(&publish.topic));
+                uplink.action = UplinkAction::Telemetry(TelemetryFields::unmapped(&publish.topic));
             }
             ResolvedChild::Own => {}
             ResolvedChild::Unregistered(reason) => fall_back(uplink, &publish.topic, "registration", reason),

@@ -4,9 +4,8 @@ use actors::device::{
     check_section_write, check_telemetry, Command, OpenSession, Policy, ProfileSessionCommand, SectionWrite,
     TwinSection, Will,
 };
-use node_profiles::{problem_property, UplinkAction};
+use node_profiles::{problem_property, TelemetryFields, UplinkAction};
 
-use super::publish::unmapped_fields;
 use super::ProfileConnection;
 use crate::connect::WillRequest;
 use crate::publish::message_of;
@@ -54,10 +53,10 @@ impl ProfileConnection {
                     Ok(()) => will_patch = Some(write.json),
                     Err(refusal) => problem = Some(refusal.to_string()),
                 }
-                unmapped_fields(&will.topic)
+                TelemetryFields::unmapped(&will.topic)
             }
             UplinkAction::Reported { .. } | UplinkAction::TwinGet | UplinkAction::MethodResponse { .. } => {
-                unmapped_fields(&will.topic)
+                TelemetryFields::unmapped(&will.topic)
             }
         };
         let mut telemetry = message_of(will.content_type.as_ref(), &will.properties, &will.payload);
