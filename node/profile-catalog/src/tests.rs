@@ -69,26 +69,27 @@ fn the_cache_keeps_the_recently_used_profiles() {
 fn a_watch_reports_only_the_changes_of_its_profile() {
     let (sender, receiver) = tokio::sync::watch::channel(Arc::<Definitions>::default());
     let change = |edit: &dyn Fn(&mut Definitions)| sender.send_modify(|all| edit(Arc::make_mut(all)));
+    let has_changed = |watch: &mut ProfileWatch| watch.changed().now_or_never().is_some();
     let mut built_in = ProfileWatch::new(receiver.clone(), TenantId(5), "generic");
     let mut watch = ProfileWatch::new(receiver, TenantId(5), "plug");
     assert!(watch.get().is_err());
 
     change(&|all| put(all, 5, "plug", "first"));
-    assert!(watch.refresh() && !watch.refresh());
+    assert!(has_changed(&mut watch) && !has_changed(&mut watch));
     assert_eq!(watch.get().unwrap().description(), "first");
 
     change(&|all| put(all, 5, "other", "first"));
     change(&|all| put(all, 6, "plug", "second"));
-    assert!(watch.changed().now_or_never().is_none());
+    assert!(!has_changed(&mut watch));
 
     let at = ProfileSource::key(TenantId(5), "plug");
     assert_eq!(at.1, DefinitionKind::Profile);
     change(&|all| drop(all.apply(DefinitionChange::put(at.clone(), "{}".into(), None))));
-    assert!(watch.changed().now_or_never().is_some());
+    assert!(has_changed(&mut watch));
     assert!(matches!(watch.get(), Err(ProfileLookupError::Unreadable { .. })));
 
     change(&|all| drop(all.apply(DefinitionChange::Remove { at: at.clone() })));
-    assert!(watch.refresh());
+    assert!(has_changed(&mut watch));
     assert!(matches!(watch.get(), Err(ProfileLookupError::Unknown(_))));
-    assert!(!built_in.refresh() && built_in.get().is_ok());
+    assert!(!has_changed(&mut built_in) && built_in.get().is_ok());
 }

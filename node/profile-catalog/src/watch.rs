@@ -31,14 +31,9 @@ impl ProfileWatch {
         }
     }
 
-    /// The profile as of the last call of [`Self::refresh`] or [`Self::changed`].
+    /// The profile as of the last call of [`Self::changed`].
     pub fn get(&self) -> Result<&Arc<Profile>, &ProfileLookupError> {
         self.current.as_ref()
-    }
-
-    /// Returns whether this profile has been created, replaced or deleted since the last call.
-    pub fn refresh(&mut self) -> bool {
-        self.definitions.has_changed().unwrap_or(false) && self.reload()
     }
 
     /// Waits until this profile is created, replaced or deleted. Cancellation loses no change.

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use actors::wire::text;
 use toml_edit::Document;
 
 use crate::bindings::SESSION_VARIABLES_MAX;
@@ -68,12 +67,6 @@ const REPLY: DownlinkVariables = (
 const PER_MESSAGE: [&str; 3] = ["child", "stream", "rid"];
 
 impl Profile {
-    /// Compiles a file in UTF-8 or UTF-16.
-    pub fn parse_file(bytes: &[u8]) -> Result<Self, ProfileError> {
-        let source = text::decode(bytes);
-        Self::parse(&source.map_err(|error| ProfileError::of_file(error.line(), format!("the file {error}")))?)
-    }
-
     pub fn parse(source: &str) -> Result<Self, ProfileError> {
         let source = source.strip_prefix('\u{feff}').unwrap_or(source);
         if source.len() > SOURCE_BYTES_MAX {

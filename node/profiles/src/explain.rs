@@ -5,14 +5,13 @@ use std::collections::BTreeMap;
 use actors::id::DeviceId;
 use actors::payload::sparkplug::SparkplugPayload;
 use actors::time::Timestamp;
-use serde::{Deserialize, Serialize};
 
 use crate::compile::DESTINATIONS;
 use crate::{
     child_id, Bindings, DownlinkContext, Profile, PublishDestination, SparkplugTopic, TwinReply, UplinkAction,
 };
 
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Explanation {
     /// The number of the entry that matches, from 1.
     pub entry: Option<usize>,

@@ -38,8 +38,6 @@ use downlink_template::DownlinkTemplate;
 use expression::{BodyProjection, Expression};
 use pattern::TopicPattern;
 
-/// Maximum number of profiles per tenant.
-pub const PROFILES_MAX: usize = 64;
 /// Maximum number of `[[publish]]` entries per profile.
 pub const ENTRIES_MAX: usize = 32;
 pub const SOURCE_BYTES_MAX: usize = 32 * 1024;

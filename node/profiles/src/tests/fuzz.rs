@@ -83,7 +83,7 @@ proptest! {
         let at = at % file.len();
         let end = file.len().min(at + removed);
         drop(file.splice(at..end, inserted.bytes()));
-        match Profile::parse_file(&file) {
+        match Profile::parse(&String::from_utf8_lossy(&file)) {
             Ok(profile) => drop(profile.explain("tele/a/STATE", b"{}")),
             Err(error) => prop_assert!((1..=file.split(|byte| *byte == b'\n').count()).contains(&error.line)),
         }

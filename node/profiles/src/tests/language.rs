@@ -203,9 +203,8 @@ fn error_names_line_and_key_in_every_encoding() {
     ] {
         let source = PLUG.replace(old, new);
         let windows = format!("\u{feff}{}", source.replace('\n', "\r\n"));
-        let utf16: Vec<u8> = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
-        for file in [source.as_bytes(), windows.as_bytes(), &utf16] {
-            let error = Profile::parse_file(file).unwrap_err().to_string();
+        for text in [&source, &windows] {
+            let error = Profile::parse(text).unwrap_err().to_string();
             assert!(error.starts_with(expected), "{new}: {error}");
         }
     }
