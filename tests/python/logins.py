@@ -76,6 +76,11 @@ def check_device_id_as_user_name(cluster: Stamp) -> None:
     cluster.request("PUT", "/api/v1/devices/lamp", {})
     key = cluster.request("PUT", "/api/v1/devices/lamp/credentials", {"type": "keys"})["primary_key"]
     assert login(cluster, "lamp", key, "DVES_USER@acme") == ACCEPTED
+    cluster.request("PUT", "/api/v1/devices/lamp", {"password": SECRET}, "acme")
+    for user in ("DVES_USER@acme", "DVES_USER@acme?model-id=dtmi:a:B;1"):
+        publish(cluster, "lamp", user, "devices/lamp/telemetry", "default", key)
+    publish(cluster, "lamp", "DVES_USER@acme", "devices/lamp/telemetry", "acme", SECRET)
+    assert bodies(cluster, "lamp") == ["default"] * 2 and bodies(cluster, "lamp", "acme") == ["acme"]
     assert login(cluster, "plug", SECRET, "DVES_USER@acme") == REFUSED
 
 

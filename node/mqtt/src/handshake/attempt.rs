@@ -91,14 +91,16 @@ impl ConnectAttempt<'_> {
     /// Counts and audits a failed authentication once, however many attempts it took.
     pub(super) async fn open(&self) -> ConnectOutcome {
         self.check_request().map_err(|entry| self.conceal_token(entry.into()))?;
+        if self.request.username.as_deref().is_some_and(|name| name.contains('@')) {
+            if let Some(opened) = Box::pin(self.open_outside_named_tenant()).await {
+                return opened.map_err(|denial| self.conceal_token(denial));
+            }
+        }
         let denial = match self.open_device().await {
             Err(denial) => denial,
             opened => return opened,
         };
-        let opened = match Box::pin(self.reconsider(denial)).await {
-            Err(denial) => Box::pin(self.open_outside_named_tenant(denial)).await,
-            opened => opened,
-        };
+        let opened = Box::pin(self.reconsider(denial)).await;
         opened.map_err(|denial| self.record(self.conceal_token(self.count_failure(denial))))
     }
 

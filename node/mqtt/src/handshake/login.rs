@@ -5,7 +5,7 @@
 use actors::device::{AuthProof, Command, CommandResponse, CredentialsKind, DeviceView, LoginDigest, LoginProof};
 use actors::id::{DeviceId, DeviceKey, TenantId};
 use actors::level::Level;
-use node_auth::identity::{tenant, AuthFailure};
+use node_auth::identity::{azure, tenant, AuthFailure};
 use node_auth::login::ClaimedLogin;
 use node_base::observe::metrics::names::ALIAS_LOGINS;
 use node_trace::{DeviceTracer, TraceEventKind};
@@ -104,28 +104,40 @@ impl ConnectAttempt<'_> {
     }
 
     /// Released versions ignore the tenant in `{name}@{tenant}` unless the name is the client id, so a device with a
-    /// key or a certificate may have such a user name by chance. A device with a password is not accepted here.
-    pub(super) async fn open_outside_named_tenant(&self, denial: ConnectDenial) -> ConnectOutcome {
+    /// key or a certificate may have such a user name by chance. It is tried first, so that nothing in the named tenant
+    /// affects it. `None` if the client is not such a device.
+    pub(super) async fn open_outside_named_tenant(&self) -> Option<ConnectOutcome> {
+        let client_id: &str = &self.request.client_id;
+        let user_name = self.request.username.as_deref()?;
+        let (name, _) = azure::split_model_suffix(user_name, client_id);
         let tenants = self.shared.devices.tenants().borrow().clone();
-        let named = tenant::after_other_name(self.request.username.as_deref(), &self.request.client_id, &tenants);
-        let is_final = denial.entry.is_server_failure() || denial.is_password_checked();
-        if named.is_none() || is_final || self.shared.policy.get().open_devices {
-            return Err(denial);
+        tenant::after_other_name(Some(name), client_id, &tenants)?;
+        if azure::parse(user_name, client_id).is_some() {
+            return None;
         }
+        let model_suffix: &str = &user_name[name.len()..];
         let request = MqttConnectRequest {
-            username: None,
+            username: Some(model_suffix.into()),
             ..self.request.clone()
         };
         let attempt = ConnectAttempt {
             request: &request,
+            tracer: None,
             ..*self
         };
-        let Ok(client) = attempt.identify() else {
-            return Err(denial);
+        let client = attempt.identify().ok()?;
+        attempt.check_not_redirected(client.identity.tenant).ok()?;
+        let key = DeviceKey::new(client.identity.tenant, client.identity.device.clone());
+        let credentials = match self.read(&key).await {
+            Ok(view) => view?.credentials,
+            Err(denial) => return Some(Err(denial)),
         };
+        if matches!(credentials, CredentialsKind::None | CredentialsKind::Password) {
+            return None;
+        }
         match attempt.open_session(&client).await {
-            Err(other) if !other.entry.is_server_failure() => Err(denial),
-            outcome => outcome,
+            Err(denial) if !denial.entry.is_server_failure() => None,
+            outcome => Some(outcome),
         }
     }
 
