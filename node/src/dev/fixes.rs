@@ -202,7 +202,7 @@ static FIXES: &[RejectionFix] = &[
         "give each application its own consumer group"),
     // Sessions and load.
     fix(&["malformed", "protocol", "second_connect", "unexpected_packet"], "the client violated the MQTT protocol",
-        "use QoS 0 or 1, and set a password only with a user name; `holdfast device trace {device}` shows the packets"),
+        "set a password only with a user name; `holdfast device trace {device}` shows the packets"),
     fix(&["taken_over"], "another connection uses the same client id",
         "give each client its own id, or publish and subscribe on one connection"),
     fix(&["keep_alive"], "nothing arrived within 1.5 times the keep-alive",
