@@ -130,6 +130,12 @@ impl PayloadFormat<'_> {
         })
     }
 
+    /// Whether readers show the message's decoded form or its error. That is not so for JSON, unless it counts as
+    /// undecodable.
+    pub fn has_decoded_view(self, message: &TelemetryMessage) -> bool {
+        !self.is_json() || self.is_undecodable(message) == Some(true)
+    }
+
     /// Whether the message counts as undecodable. `None` if only [`Self::decode`] can tell.
     pub(crate) fn is_undecodable(self, message: &TelemetryMessage) -> Option<bool> {
         match self {

@@ -10,7 +10,7 @@ use crate::sample::{self, TelemetrySample};
 const DECODED_EXAMPLES_MAX: u64 = 5;
 const FAILED_EXAMPLES_MAX: usize = 20;
 
-/// Decodes the messages that `tested` selects, or without it all messages that are not JSON.
+/// Decodes the messages that `tested` selects, or without it all messages that have a decoded view.
 pub async fn run(
     client: TenantClient<'_>,
     decoders: &DecoderSet,
@@ -25,7 +25,11 @@ pub async fn run(
     let scan = sample::scan(client, sample, |device, row| {
         let message = &row.telemetry;
         let format = decoders.format_of(device, message);
-        if !tested.map_or(!format.is_json(), |decoder| decoder.selects(device, message)) {
+        let is_tested = match tested {
+            Some(decoder) => decoder.selects(device, message),
+            None => format.has_decoded_view(message),
+        };
+        if !is_tested {
             return;
         }
         let chosen = || decoders.decoder_of(device, message).map(|decoder| &decoder.name);

@@ -18,7 +18,8 @@ const BODY_DEPTH_MAX: usize = 64;
 
 pub fn telemetry_item(decoders: &DecoderSet, device: &str, row: TelemetryRow) -> TelemetryItem {
     let telemetry = row.telemetry;
-    let format = Some(decoders.format_of_stored(device, &telemetry, row.will)).filter(|format| !format.is_json());
+    let format = decoders.format_of_stored(device, &telemetry, row.will);
+    let format = format.has_decoded_view(&telemetry).then_some(format);
     let view = format
         .map(|format| decoded_view(format, &telemetry, row.enqueued_at))
         .unwrap_or_default();
