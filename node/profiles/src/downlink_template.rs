@@ -49,7 +49,7 @@ impl DownlinkTemplate {
             for pattern in self.topics.iter().filter(is_usable) {
                 let lacks = |name: &&str| pattern.has(name) && value_of(name).is_none();
                 if let Some(name) = ["name", "rid", "child"].into_iter().find(lacks) {
-                    lacking = Some((pattern, name));
+                    lacking = lacking.or(Some((pattern, name)));
                     continue;
                 }
                 // A topic without session variables is a fallback, if an earlier topic needs one.

@@ -49,6 +49,7 @@ fn tasmota_works_with_any_full_topic() {
         plug.profile
             .bind_subscription("cmnd/DVES_1A2B3C_fb/#", &mut plug.bindings);
         assert_eq!(plug.send("POWER", "ON"), topic("cmnd", "POWER ON"));
+        assert!(plug.send("", "ON").contains("topic cmnd/{base...}/{name} needs --name"));
     }
 }
 
