@@ -25,7 +25,7 @@ pub struct TelemetryItem {
     pub body: Option<Box<RawValue>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub body_base64: Option<String>,
-    /// With the next three fields: see `DecodedView`. Absent for JSON.
+    /// With the next three fields: see `DecodedView`. Absent for JSON, unless a profile's payload is invalid.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub format: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
