@@ -198,6 +198,13 @@ def edge(cloud: Stamp, spare: Stamp) -> None:
     site.api("DELETE", "devices/lamp")
     eventually("the child is removed", lambda: not site.has("lamp"))
 
+    erased = {"switch": "switch", "taken": "bridge.taken"}
+    site.run("erase", "create", *(f"--device={it}" for it in erased.values()), "--wait")
+    eventually("the edge runs the erasure", lambda: "done" in spare.run("erase", "list"))
+    for name in erased:
+        publish(spare, "", TOKEN, f"zigbee2mqtt/{name}", {"n": 5})
+    eventually("erased children return", lambda: all(bodies(cloud, it, "acme") == [{"n": 5}] for it in erased.values()))
+
 
 def restore(cluster: Stamp, restored: Stamp) -> None:
     """A restore returns the logins of deleted devices, and leaves no alias of an erased one."""

@@ -66,6 +66,15 @@ pub(super) struct DeviceErasures<'a> {
 }
 
 impl DeviceErasures<'_> {
+    /// Whether a record can be older than an erasure of the whole device.
+    pub fn may_precede_removal(&self, run: u64, at: Timestamp) -> bool {
+        let times = self.clock.possible_times(run, at);
+        let oldest = times.into_iter().min().unwrap_or(self.clock.earliest);
+        self.matchers
+            .iter()
+            .any(|matcher| matcher.is_whole_device() && Some(oldest) <= matcher.cutoff(self.device.as_str()))
+    }
+
     /// A record of unknown age is erased if it can be older than the erasure.
     pub fn selects(&self, run: u64, at: Timestamp, body: &RecordBody) -> bool {
         let (device, times) = (self.device.as_str(), self.clock.possible_times(run, at));
@@ -143,8 +152,12 @@ impl EdgeHub {
         let mut erased_until = None;
         // A restored cluster may lack a registration that followed the erasure.
         if matchers.iter().any(is_unknown_to_edge) && !self.is_paused() {
-            let registration = read_state(&self.cluster, key).await?.registration;
-            erased_until = Some(registration.map_or(Timestamp(u64::MAX), |it| it.created_at.minus_millis(1)));
+            erased_until = match read_state(&self.cluster, key).await?.registration {
+                // A child that a profile has registered has sent its first messages before upstream knew it.
+                Some(it) if it.automatic && it.gateway.is_some() => None,
+                Some(it) => Some(it.created_at.minus_millis(1)),
+                None => Some(Timestamp(u64::MAX)),
+            };
         }
         Ok((!matchers.is_empty()).then(|| DeviceErasures {
             device: key.device.clone(),

@@ -258,7 +258,22 @@ impl EdgeHub {
         mut records: Vec<DecodedRecord>,
     ) -> Result<DeviceOutcome> {
         let mut outcome = DeviceOutcome::default();
-        if let Some(erasures) = self.device_erasures(context.erasures, key, context.clock).await? {
+        let mut erasures = self.device_erasures(context.erasures, key, context.clock).await?;
+        let gateway = records.iter().find_map(|record| match &record.body {
+            RecordBody::State(StateRecord::ChildRegistered { gateway }) => {
+                let is_erased = erasures
+                    .as_ref()
+                    .is_some_and(|it| it.may_precede_removal(context.run, record.at));
+                (!is_erased).then_some(gateway)
+            }
+            _ => None,
+        });
+        if let Some(gateway) = gateway.filter(|_| !is_held) {
+            Box::pin(self.register_child(context.edge, gateway, &key.device)).await?;
+            // The records of an erased id are erased only until it is registered again.
+            erasures = self.device_erasures(context.erasures, key, context.clock).await?;
+        }
+        if let Some(erasures) = erasures {
             let erased = records.extract_if(.., |it| erasures.selects(context.run, it.at, &it.body));
             outcome.erased = erased.map(|it| it.number).collect();
         }
@@ -268,13 +283,6 @@ impl EdgeHub {
             .first()
             .filter(|_| is_held)
             .map(|it| (it.number, RefusalReason::Held));
-        let gateway = records.iter().find_map(|it| match &it.body {
-            RecordBody::State(StateRecord::ChildRegistered { gateway }) => Some(gateway),
-            _ => None,
-        });
-        if let Some(gateway) = gateway.filter(|_| !is_held) {
-            Box::pin(self.register_child(context.edge, gateway, &key.device)).await?;
-        }
         for upload in commands(context, records) {
             if outcome.refused.is_none() {
                 self.store_upload(context, key, upload, &mut outcome).await?;
