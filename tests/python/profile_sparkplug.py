@@ -159,6 +159,11 @@ def sdk(cloud: Stamp, edge: Stamp) -> None:
     cloud.run("archive", "flush")
     assert sql(cloud, query) == rows
 
+    node = through_edge.register("sparkplug")
+    Registered(cloud, f"PLC%20{node.id}").api("PUT", "", {})
+    plant = Plant(through_edge, node)
+    eventually("a device that gets another id is asked for its birth", lambda: plant.rebirths() > 0)
+
 
 def failover(cluster: Stamp, restored: Stamp) -> None:
     location = str(cluster.directory.parent / "backup")

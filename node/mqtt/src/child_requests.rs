@@ -303,6 +303,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         if let Some(children) = &mut self.children {
             let settled = children.on_response(response, self.now)?;
             let refused = children.take_rejected();
+            if std::mem::take(&mut children.has_renamed) {
+                self.need_rebirth();
+            }
             self.settle(settled);
             for (child, refusal) in refused {
                 if let Some(refusal) = &refusal {

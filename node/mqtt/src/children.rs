@@ -50,6 +50,8 @@ pub struct GatewayChildren {
     is_translated: bool,
     /// The profile registers children, so one that is removed may continue under its qualified ID.
     pub follows_renames: bool,
+    /// A child has opened a session under its qualified ID, and the connection has not reacted yet.
+    pub has_renamed: bool,
     channels: HashMap<DeviceId, SessionChannel>,
     children: HashMap<SessionChannel, GatewayChild>,
     /// Channels with pending or scheduled work.
@@ -123,6 +125,7 @@ impl GatewayChildren {
             open,
             is_translated,
             follows_renames: false,
+            has_renamed: false,
             channels: HashMap::new(),
             children: HashMap::new(),
             busy: BTreeSet::new(),
@@ -337,9 +340,11 @@ impl GatewayChildren {
         self.busy.insert(channel);
         match response.number {
             OPENING => {
+                let had_other_id = child.former_id.is_some();
                 if let Err(refusal) = child.opened(response.result, now) {
                     return Ok(self.on_open_refused(channel, refusal));
                 }
+                self.has_renamed |= had_other_id && child.former_id.is_none();
                 return Ok(child.finished());
             }
             SETTLEMENT => {

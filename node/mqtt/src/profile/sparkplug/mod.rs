@@ -196,6 +196,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         self.profile.as_deref()?.sparkplug.as_deref()
     }
 
+    /// A device with a new ID has no last known values, and a node reports only changes.
+    pub(crate) fn need_rebirth(&mut self) {
+        if let Some(node) = self.profile.as_deref_mut().and_then(|it| it.sparkplug.as_deref_mut()) {
+            node.rebirth.need(self.now);
+        }
+    }
+
     /// A request waits until the node has subscribed to its commands.
     pub(crate) fn rebirth_due_at(&self) -> Option<Instant> {
         let node = self.sparkplug()?;
