@@ -198,6 +198,20 @@ def edge(cloud: Stamp, spare: Stamp) -> None:
     site.api("DELETE", "devices/lamp")
     eventually("the child is removed", lambda: not site.has("lamp"))
 
+    site.api("PUT", "rules/hot", {"raise": "body.n > 80", "run_at": "edge"})
+    eventually("the edge has the rule", lambda: spare.send("GET", "/api/v1/rules/hot").status == 200)
+    publish(spare, "", TOKEN, "zigbee2mqtt/oven", {"n": 0})
+    eventually("the oven is registered", lambda: bodies(cloud, "oven", "acme"))
+    site.api("PATCH", "devices/oven/twin/tags", {"room": "kitchen"})
+    eventually("the oven is mirrored", lambda: spare.request("GET", "/api/v1/devices/oven/twin")["tags"])
+    site.unplug()
+    site.api("DELETE", "devices/oven")
+    publish(spare, "", TOKEN, "zigbee2mqtt/oven", {"n": 91})
+    site.proxy.is_plugged = True
+    eventually("its records are parked", lambda: site.local()["parked"] and not site.has("oven"))
+    publish(spare, "", TOKEN, "zigbee2mqtt/oven", {"n": 1})
+    eventually("a deleted child returns", lambda: {"n": 1} in bodies(cloud, "oven", "acme"))
+
     erased = {"switch": "switch", "taken": "bridge.taken"}
     site.run("erase", "create", *(f"--device={it}" for it in erased.values()), "--wait")
     eventually("the edge runs the erasure", lambda: "done" in spare.run("erase", "list"))

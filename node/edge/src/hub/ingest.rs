@@ -268,7 +268,8 @@ impl EdgeHub {
             }
             _ => None,
         });
-        if let Some(gateway) = gateway.filter(|_| !is_held) {
+        // Also behind parked records, which may be those of a deleted child and wait for this registration.
+        if let Some(gateway) = gateway {
             Box::pin(self.register_child(context.edge, gateway, &key.device)).await?;
             // The records of an erased id are erased only until it is registered again.
             erasures = self.device_erasures(context.erasures, key, context.clock).await?;
