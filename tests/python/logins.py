@@ -214,7 +214,8 @@ def edge(cloud: Stamp, spare: Stamp) -> None:
 
     erased = {"switch": "switch", "taken": "bridge.taken"}
     site.run("erase", "create", *(f"--device={it}" for it in erased.values()), "--wait")
-    eventually("the edge runs the erasure", lambda: "done" in spare.run("erase", "list"))
+    eventually("the edge runs the erasure for both ids", lambda: spare.run("erase", "list").count("done") == 2)
+    assert "zigbee2mqtt/taken" not in json.dumps(spare.request("GET", "/api/v1/feeds/telemetry/0?from=oldest"))
     for name in erased:
         publish(spare, "", TOKEN, f"zigbee2mqtt/{name}", {"n": 5})
     eventually("erased children return", lambda: all(bodies(cloud, it, "acme") == [{"n": 5}] for it in erased.values()))

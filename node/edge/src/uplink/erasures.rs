@@ -13,6 +13,7 @@ use actors::ports::CallError;
 use actors::rules::RuleRequest;
 use actors::time::{ClockSteps, Timestamp};
 use cluster::api::{digest_of, ErasureQuery, ErasureRecord, ErasureSelection, ErasureStep, ErasureSubject};
+use tokio::time::Instant;
 
 use super::{local_key, EdgeUplink};
 use crate::calls::read_state;
@@ -27,6 +28,37 @@ const PART_MASK: u64 = u32::MAX as u64;
 impl EdgeUplink {
     /// Returns whether the erasure has finished. Safe to repeat.
     pub(super) async fn erase(&self, erasure: EdgeErasure) -> Result<bool> {
+        // First, because erasing a whole device removes the alias that leads to its former id.
+        let former = EdgeErasure {
+            devices: self.former_ids(&erasure).await?,
+            ..erasure.clone()
+        };
+        let is_former_finished = self.erase_devices(former).await?;
+        Ok(self.erase_devices(erasure).await? && is_former_finished)
+    }
+
+    /// The ids that children in the erasure had before they became `GATEWAY.NAME`, unless those are in use again.
+    async fn former_ids(&self, erasure: &EdgeErasure) -> Result<BTreeMap<DeviceId, Timestamp>> {
+        let (edge, mut found) = (local_key(&self.admission.name), BTreeMap::new());
+        if self.cluster.level() < Level::PROFILES {
+            return Ok(found);
+        }
+        for (id, until) in &erasure.devices {
+            for name in suffixes(id) {
+                let end = Instant::now() + DEADLINE;
+                if self.cluster.renamed_child(&edge, &name, end).await?.as_ref() != Some(id) {
+                    continue;
+                }
+                let state = read_state(&self.cluster, &local_key(&name)).await?;
+                if state.registration.is_none() {
+                    found.insert(name, *until);
+                }
+            }
+        }
+        Ok(found)
+    }
+
+    async fn erase_devices(&self, erasure: EdgeErasure) -> Result<bool> {
         let clock = self.cluster.clock();
         let offset_ms = clock.now().0.cast_signed() - erasure.sent_at.0.cast_signed();
         let selections = local_selections(erasure.messages.as_ref(), offset_ms, &clock.steps());
@@ -110,6 +142,13 @@ impl EdgeUplink {
         tracing::info!(erasure = format!("{id:016x}"), "started an erasure from upstream");
         Ok(())
     }
+}
+
+/// What follows each dot of the id.
+fn suffixes(id: &DeviceId) -> Vec<DeviceId> {
+    let id = id.as_str();
+    let parsed = id.match_indices('.').map(|(at, _)| DeviceId::parse(&id[at + 1..]));
+    parsed.flatten().collect()
 }
 
 /// Also covers the data that was stored before the clock was set back.
