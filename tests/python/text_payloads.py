@@ -69,6 +69,9 @@ def through_a_profile(cluster: Stamp, _: Stamp) -> None:
         ]
     erase(cluster, "d", "body.inodes = 7")
     assert sql(cluster, "SELECT count(*), count(used) FROM telemetry WHERE device = 'd'") == [[len(sent) - 1, 0]]
+    with connect(cluster, "d") as client:
+        client.publish("room/h", b"40", 1).wait_for_publish(30)
+    assert '"room/t" and "room/h"' in series(cluster, "d", "body.value")["hint"]
 
 
 def decoders(cluster: Stamp, _: Stamp) -> None:

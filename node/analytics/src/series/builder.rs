@@ -3,8 +3,10 @@
 use std::collections::BTreeSet;
 
 use actors::event_time::TimeError;
+use actors::payload::sparkplug::is_sparkplug;
 use actors::payload::{
     component_of, is_field_path, lookup_in_component, telemetry_field, MessageFields, PayloadError, PayloadItem,
+    TOPIC_PROPERTY,
 };
 use actors::time::Timestamp;
 use cluster::api::TelemetryRow;
@@ -31,6 +33,8 @@ struct ValueSeries {
     has_mixed_units: bool,
     /// Up to two components that have the value.
     components: Vec<String>,
+    /// Up to two streams of a profile in which it is a number.
+    streams: Vec<String>,
 }
 
 pub(super) struct SeriesBuilder<'a> {
@@ -56,6 +60,7 @@ impl<'a> SeriesBuilder<'a> {
             unit: None,
             has_mixed_units: false,
             components: Vec::new(),
+            streams: Vec::new(),
         });
         Self {
             query,
@@ -124,6 +129,10 @@ impl<'a> SeriesBuilder<'a> {
             if is_field && value.components.len() < 2 && value.components.iter().all(|known| known != component) {
                 value.components.push(component.to_owned());
             }
+            let stream = &row.telemetry.stream;
+            if number.is_some() && value.streams.len() < 2 && !value.streams.contains(stream) && is_own_series(row) {
+                value.streams.push(stream.clone());
+            }
             match (time, number) {
                 (Err(error), _) => {
                     value.unreadable_times += 1;
@@ -177,6 +186,11 @@ impl<'a> SeriesBuilder<'a> {
                 "{name} mixes the values of several components, such as {first:?} and {second:?}; select one with component"
             ));
         }
+        if let [first, second] = &value.streams[..] {
+            return Some(format!(
+                "{name} mixes the values of several streams, such as {first:?} and {second:?}; select one with stream"
+            ));
+        }
         if value.has_mixed_units {
             return Some(format!("{name} has values in different units, which are not converted"));
         }
@@ -192,6 +206,12 @@ impl<'a> SeriesBuilder<'a> {
         let count = value.unreadable_times;
         (count > 0).then(|| format!("{count} messages with {name} were skipped: {}", source.describe(error)))
     }
+}
+
+/// A profile gives each sensor a stream. The streams of Sparkplug B are types of messages instead.
+fn is_own_series(row: &TelemetryRow) -> bool {
+    let has_topic = row.telemetry.properties.iter().any(|(name, _)| name == TOPIC_PROPERTY);
+    has_topic && !is_sparkplug(&row.telemetry)
 }
 
 fn collect_numbers(name: &str, value: &Value, found: &mut BTreeSet<String>) {
