@@ -178,17 +178,17 @@ impl<'a> SeriesBuilder<'a> {
             };
             return Some(format!("no messages{of_stream} were stored in this period"));
         }
+        if let [first, second] = &value.streams[..] {
+            return Some(format!(
+                "{name} mixes the values of several streams, such as {first:?} and {second:?}; select one with stream"
+            ));
+        }
         if let Some(error) = &self.decode_error {
             return Some(format!("{} messages could not be decoded: {error}", self.undecodable));
         }
         if let [first, second] = &value.components[..] {
             return Some(format!(
                 "{name} mixes the values of several components, such as {first:?} and {second:?}; select one with component"
-            ));
-        }
-        if let [first, second] = &value.streams[..] {
-            return Some(format!(
-                "{name} mixes the values of several streams, such as {first:?} and {second:?}; select one with stream"
             ));
         }
         if value.has_mixed_units {
