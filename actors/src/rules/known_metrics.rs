@@ -38,7 +38,15 @@ pub struct MetricReport {
     is_birth: bool,
     /// Set if the device's edge may upload its messages in another order.
     position: Option<ReadingPosition>,
-    values: BTreeMap<u64, (Timestamp, StoredMetricValue)>,
+    /// Oldest first. Each has at least one value.
+    readings: Vec<ReportedReading>,
+}
+
+/// Every replica decodes these for each message, so they are lists and not maps.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+struct ReportedReading {
+    at: Timestamp,
+    values: Vec<(u64, StoredMetricValue)>,
 }
 
 /// For each path that rules name: its value before a message, followed by its values in the message.
@@ -86,24 +94,29 @@ impl KnownMetrics {
             self.values.retain(|_, known| known.is_newer_than(report.position));
             self.bytes = self.values.values().map(|known| known.value.bytes()).sum();
         }
-        let position = report.position;
-        for (key, (at, value)) in &report.values {
-            let entry = self.values.entry(*key);
-            if let Entry::Occupied(known) = &entry {
-                if known.get().is_newer_than(position) {
-                    continue;
-                }
-                self.bytes -= known.get().value.bytes();
+        for ReportedReading { at, values } in &report.readings {
+            for (key, value) in values {
+                let (at, value, position) = (*at, value.clone(), report.position);
+                self.set(*key, KnownMetric { at, value, position });
             }
-            let fits = self.bytes + value.bytes() <= KNOWN_BYTES_MAX;
-            self.bytes += if fits { value.bytes() } else { 0 };
-            let (at, value) = (*at, value.clone());
-            match (entry, fits.then_some(KnownMetric { at, value, position })) {
-                (Entry::Occupied(mut known), Some(new)) => *known.get_mut() = new,
-                (Entry::Occupied(known), None) => _ = known.remove(),
-                (Entry::Vacant(unknown), Some(new)) => _ = unknown.insert(new),
-                (Entry::Vacant(_), None) => {}
+        }
+    }
+
+    fn set(&mut self, key: u64, new: KnownMetric) {
+        let entry = self.values.entry(key);
+        if let Entry::Occupied(known) = &entry {
+            if known.get().is_newer_than(new.position) {
+                return;
             }
+            self.bytes -= known.get().value.bytes();
+        }
+        let fits = self.bytes + new.value.bytes() <= KNOWN_BYTES_MAX;
+        self.bytes += if fits { new.value.bytes() } else { 0 };
+        match (entry, fits.then_some(new)) {
+            (Entry::Occupied(mut known), Some(new)) => *known.get_mut() = new,
+            (Entry::Occupied(known), None) => _ = known.remove(),
+            (Entry::Vacant(unknown), Some(new)) => _ = unknown.insert(new),
+            (Entry::Vacant(_), None) => {}
         }
     }
 
@@ -173,28 +186,34 @@ impl MetricReport {
         position: Option<ReadingPosition>,
         now: Timestamp,
     ) -> Self {
-        let mut report = Self {
+        let current = readings.iter().filter(|reading| !reading.is_historical);
+        let reported = current.map(|reading| {
+            let mut reported = ReportedReading {
+                at: reading.time.unwrap_or(now),
+                values: Vec::with_capacity(reading.body.as_object().map_or(0, |members| members.len())),
+            };
+            reported.add(0, &reading.body);
+            reported
+        });
+        Self {
             is_birth,
             position,
-            values: BTreeMap::new(),
-        };
-        for reading in readings.iter().filter(|reading| !reading.is_historical) {
-            report.add(0, reading.time.unwrap_or(now), &reading.body);
+            readings: reported.filter(|it| !it.values.is_empty()).collect(),
         }
-        report
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        !self.is_birth && self.values.is_empty()
+        !self.is_birth && self.readings.is_empty()
     }
+}
 
-    fn add(&mut self, key: u64, at: Timestamp, value: &Json) {
+impl ReportedReading {
+    fn add(&mut self, key: u64, value: &Json) {
         let Json::Object(members) = value else {
-            self.values.insert(key, (at, StoredMetricValue::of(value)));
-            return;
+            return self.values.push((key, StoredMetricValue::of(value)));
         };
         for (name, member) in members {
-            self.add(xxh3_64_with_seed(name.as_bytes(), key), at, member);
+            self.add(xxh3_64_with_seed(name.as_bytes(), key), member);
         }
     }
 }

@@ -10,6 +10,7 @@ mod datatype;
 mod tests;
 mod wire;
 
+use serde_json::map::Entry;
 use serde_json::{Map, Value as Json};
 
 pub use birth::BirthTable;
@@ -75,7 +76,7 @@ pub(super) fn decode(message: &TelemetryMessage) -> Result<DecodedPayload, Paylo
     );
     let mut metrics = Vec::from_iter(payload.metrics.iter().map(|it| (it.time.or(payload.time), it)));
     metrics.sort_by_key(|(time, metric)| (time.map_or(u64::MAX, |time| time.0), !metric.is_historical));
-    let (mut body, mut readings, mut budget) = (Map::new(), Vec::<SenmlReading>::new(), ValueBudget::default());
+    let (mut readings, mut budget) = (Vec::<SenmlReading>::new(), ValueBudget::default());
     let mut unknown = None;
     for (time, metric) in metrics {
         if matches!(metric.value, WireValue::TemplateDefinition) {
@@ -85,14 +86,16 @@ pub(super) fn decode(message: &TelemetryMessage) -> Result<DecodedPayload, Paylo
             unknown = metric.alias.or(unknown);
             continue;
         };
-        body.insert(name.to_owned(), value.clone());
         // A repeated name starts another reading, so no value is lost.
         let open = readings
             .last_mut()
             .filter(|last| last.time == time && last.is_historical == metric.is_historical);
-        match open.filter(|last| last.body.get(name).is_none()) {
-            Some(last) => last.body[name] = value,
-            None => {
+        match open
+            .and_then(|last| last.body.as_object_mut())
+            .map(|body| body.entry(name))
+        {
+            Some(Entry::Vacant(entry)) => _ = entry.insert(value),
+            _ => {
                 let mut reading = SenmlReading::new(time, None, Json::from_iter([(name, value)]), false);
                 reading.is_historical = metric.is_historical;
                 readings.push(reading);
@@ -103,6 +106,9 @@ pub(super) fn decode(message: &TelemetryMessage) -> Result<DecodedPayload, Paylo
         return Err(invalid(format_args!("no birth has declared the alias {alias}")));
     }
     check_expansion(message, readings.len()).map_err(invalid)?;
+    let mut bodies = readings.iter().filter_map(|reading| reading.body.as_object()).cloned();
+    let mut body = bodies.next().unwrap_or_default();
+    body.extend(bodies.flatten());
     let body = Json::Object(body);
     Ok(DecodedPayload { body, readings })
 }
