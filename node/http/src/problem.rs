@@ -19,6 +19,7 @@ use cluster::quota::QuotaKind;
 use node_archive::ArchiveError;
 use node_backup::service::ErasureRecordError;
 use node_erasure::ErasureError;
+use node_profiles::DownlinkError;
 use node_regions::StampError;
 use node_sql::{SqlError, SqlErrorKind};
 use serde_json::{Map, Value};
@@ -356,6 +357,13 @@ impl HttpProblem {
                 ProblemKind::Overloaded,
                 format!("{text}; the call was not sent, retry at a lower rate"),
             ),
+            // A variant of its own would not be readable by nodes of earlier versions.
+            MethodError::NotDelivered { reason } if reason == DownlinkError::Unsupported("methods").to_string() => {
+                Self::new(
+                    ProblemKind::BadRequest,
+                    format!("{text}, so the call was not sent; send a message instead, or use a profile with methods"),
+                )
+            }
             MethodError::NotHere | MethodError::NotDelivered { .. } => Self::new(
                 ProblemKind::NotDelivered,
                 format!("{text}; the call was definitely not sent, so it is safe to retry"),

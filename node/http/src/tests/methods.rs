@@ -71,6 +71,13 @@ async fn each_method_error_maps_to_a_problem() {
             504,
             "not-delivered",
         ),
+        (
+            MethodError::NotDelivered {
+                reason: node_profiles::DownlinkError::Unsupported("methods").to_string(),
+            },
+            400,
+            "bad-request",
+        ),
         (MethodError::Unknown, 504, "unknown"),
         (
             MethodError::InvalidResponse {
