@@ -1,7 +1,10 @@
 //! Cloud-to-device message endpoints: send, list and purge messages, manage dead letters and read delivery feedback.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use actix_web::{web, HttpResponse};
-use actors::device::{CloudToDeviceMessage, Command, CommandResponse};
+use actors::device::{CloudToDeviceMessage, Command, CommandResponse, DeviceView};
 use actors::id::DeviceKey;
 use actors::level::Level;
 use base64::engine::general_purpose::STANDARD;
@@ -14,7 +17,7 @@ use node_api::messages::{
 use node_api::telemetry::PropertyValues;
 use node_base::rfc3339;
 use node_live::telemetry::{json_body, properties_object};
-use node_profiles::NAME_PROPERTY;
+use node_profiles::{DownlinkKind, Profile, NAME_PROPERTY};
 use rand::Rng as _;
 
 use super::body::{HttpRequestBody, JSON};
@@ -24,6 +27,8 @@ use super::respond::{limit, number, receipt};
 use super::telemetry::{text, ID_HEADER};
 
 const LIMIT_DEFAULT: u32 = 100;
+/// The gateway may be on an unavailable shard, and is read only for a warning.
+const GATEWAY_READ_TIMEOUT: Duration = Duration::from_millis(250);
 
 fn message_item(row: MessageRow) -> MessageItem {
     let message = row.message;
@@ -149,13 +154,44 @@ async fn check_renderable(
     let CommandResponse::Device(view) = &reply.answer else {
         return Err(unexpected_reply(&reply.answer));
     };
-    let find = |name: &str| node_profile_catalog::find(&context.app.backend.definitions(), device.tenant, name).ok();
-    let Some(profile) = view.profile_name().and_then(find).filter(|it| !it.is_sparkplug()) else {
+    let Some(profile) = templated_profile(context, device, view) else {
+        warn_if_unreachable(context, device, view).await;
         return Ok(());
     };
     let name = message.properties.iter().find(|(key, _)| key == NAME_PROPERTY);
     let checked = profile.check_message_name(&device.device, name.map(|(_, name)| name.as_str()));
     checked.map_err(|error| HttpProblem::new(ProblemKind::MessageInvalid, format!("{error}; nothing was queued")))
+}
+
+/// The profile of a device, unless it is Sparkplug B, which has no templates.
+fn templated_profile(context: &HttpRequestContext, device: &DeviceKey, view: &DeviceView) -> Option<Arc<Profile>> {
+    let definitions = context.app.backend.definitions();
+    let profile = node_profile_catalog::find(&definitions, device.tenant, view.profile_name()?).ok();
+    profile.filter(|it| !it.is_sparkplug())
+}
+
+/// Warns about a child that has never connected, if its gateway's profile has no topic for it, as with a webhook. The
+/// message is queued, because the child may yet connect by itself.
+async fn warn_if_unreachable(context: &HttpRequestContext, device: &DeviceKey, view: &DeviceView) {
+    let Some(id) = view.gateway.as_ref().filter(|_| view.connection.is_none()) else {
+        return;
+    };
+    let gateway = DeviceKey {
+        tenant: device.tenant,
+        device: id.clone(),
+    };
+    let read = context.call(&gateway, Command::ReadDevice, AccessKind::Read);
+    let Ok(Ok(reply)) = tokio::time::timeout(GATEWAY_READ_TIMEOUT, read).await else {
+        return;
+    };
+    let CommandResponse::Device(view) = &reply.answer else {
+        return;
+    };
+    if templated_profile(context, &gateway, view).is_some_and(|it| !it.sends(DownlinkKind::Message, true)) {
+        let text =
+            format!("the gateway {id} cannot deliver this message: its profile has no topic in [messages] for a child");
+        crate::warnings::set(context, std::iter::once(text));
+    }
 }
 
 async fn enqueue(

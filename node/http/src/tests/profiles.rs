@@ -84,6 +84,28 @@ async fn a_message_that_the_profile_cannot_render_is_refused() {
 }
 
 #[actix_web::test]
+async fn a_message_for_the_child_of_a_webhook_gets_a_warning() {
+    let server = test_server();
+    for (profile, is_warned) in [("ttn", true), ("zigbee2mqtt", false), ("sparkplug", false)] {
+        let (gateway, child) = (format!("/devices/{profile}"), format!("/devices/{profile}-child"));
+        for (path, body) in [
+            (&gateway, json!({"profile": profile})),
+            (&child, json!({"gateway": profile})),
+        ] {
+            server.send_json("PUT", path, &body.to_string()).await.expect(201);
+        }
+        let response = server
+            .send_json("POST", &format!("{child}/messages"), r#"{"payload":1}"#)
+            .await;
+        assert_eq!(
+            response.expect(201).headers.contains_key("holdfast-warning"),
+            is_warned,
+            "{profile}"
+        );
+    }
+}
+
+#[actix_web::test]
 async fn a_profile_that_devices_have_is_deleted_only_by_force() {
     let server = test_server();
     for name in ["plug", "unused"] {
