@@ -220,6 +220,15 @@ def edge(cloud: Stamp, spare: Stamp) -> None:
         publish(spare, "", TOKEN, f"zigbee2mqtt/{name}", {"n": 5})
     eventually("erased children return", lambda: all(bodies(cloud, it, "acme") == [{"n": 5}] for it in erased.values()))
 
+    site.api("PUT", "devices/fan", {})
+    site.unplug()
+    publish(spare, "", TOKEN, "zigbee2mqtt/fan", {"n": 6})
+    site.run("erase", "create", "--device=fan", "--wait")
+    publish(spare, "", TOKEN, "zigbee2mqtt/fan", {"n": 7})
+    site.plug()
+    kept = [{"n": 6}, {"n": 7}]
+    eventually("the erasure of a namesake spares a child", lambda: bodies(cloud, "bridge.fan", "acme") == kept)
+
 
 def restore(cluster: Stamp, restored: Stamp) -> None:
     """A restore returns the logins of deleted devices, and leaves no alias of an erased one."""

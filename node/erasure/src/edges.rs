@@ -31,6 +31,7 @@ const RESCAN_INTERVAL: Duration = Duration::from_secs(900);
 const CONCURRENT_REQUESTS_MAX: usize = 32;
 
 /// The edges that an erasure concerns. Storing it requires [`Level::UNATTENDED_EDGES`].
+/// The filter of the edges' uploads reads its JSON too.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct EdgeCopies {

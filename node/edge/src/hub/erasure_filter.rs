@@ -1,6 +1,6 @@
 //! Finds the records in an upload that an erasure selects: those that the edge stored before the erasure was created.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
 use actors::edge::RecordBody;
@@ -8,6 +8,7 @@ use actors::id::{DeviceId, DeviceKey, TenantId};
 use actors::time::Timestamp;
 use cluster::api::ErasureQuery;
 use cluster::{ErasureMatcher, CLOCK_OFFSET_MAX_MS};
+use serde::Deserialize;
 
 use super::EdgeHub;
 use crate::calls::read_state;
@@ -20,7 +21,39 @@ const RECORDS_PER_PAGE: u32 = 1_000;
 #[derive(Default)]
 pub(super) struct ErasureFilter {
     pub version: u64,
-    by_device: BTreeMap<DeviceId, Vec<Arc<ErasureMatcher>>>,
+    by_device: BTreeMap<DeviceId, Vec<Arc<KnownErasure>>>,
+}
+
+struct KnownErasure {
+    matcher: ErasureMatcher,
+    /// The edges that may have had one of its devices. `None` if any may have.
+    edges: Option<BTreeSet<DeviceId>>,
+}
+
+/// Reads [`KnownErasure::edges`] from the progress of an erasure. An edge stays in it after it has confirmed.
+fn concerned_edges(progress: &str) -> Option<BTreeSet<DeviceId>> {
+    #[derive(Deserialize)]
+    struct Progress {
+        edges: Option<Edges>,
+    }
+    #[derive(Deserialize)]
+    struct Edges {
+        pending: BTreeMap<DeviceId, BTreeSet<DeviceId>>,
+        confirmed: Vec<DeviceId>,
+        unreachable: Vec<DeviceId>,
+    }
+    let edges = serde_json::from_str::<Progress>(progress).ok()?.edges?;
+    let pending = edges.pending.into_keys();
+    Some(pending.chain(edges.confirmed).chain(edges.unreachable).collect())
+}
+
+/// Whose device had the id of a record when it was erased as a whole.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum ErasedOwner {
+    /// It never belonged to the edge, so the record is of a child with the same name.
+    Other,
+    /// It may have belonged to the edge.
+    Sender,
 }
 
 /// One filter for each tenant whose edges upload to this node.
@@ -59,26 +92,31 @@ impl UploadClock<'_> {
 /// The erasures of one device.
 pub(super) struct DeviceErasures<'a> {
     device: DeviceId,
-    matchers: Vec<Arc<ErasureMatcher>>,
+    erasures: Vec<Arc<KnownErasure>>,
     /// The device was erased as a whole, and the edge may not have known it until this time.
     erased_until: Option<Timestamp>,
     clock: UploadClock<'a>,
 }
 
 impl DeviceErasures<'_> {
-    /// Whether a record can be older than an erasure of the whole device.
-    pub fn may_precede_removal(&self, run: u64, at: Timestamp) -> bool {
+    /// `None` unless a record of `edge` can be older than an erasure of the whole device.
+    pub fn erased_owner(&self, edge: &DeviceId, run: u64, at: Timestamp) -> Option<ErasedOwner> {
         let times = self.clock.possible_times(run, at);
         let oldest = times.into_iter().min().unwrap_or(self.clock.earliest);
-        self.matchers
+        self.erasures
             .iter()
-            .any(|matcher| matcher.is_whole_device() && Some(oldest) <= matcher.cutoff(self.device.as_str()))
+            .filter(|it| it.matcher.is_whole_device() && Some(oldest) <= it.matcher.cutoff(self.device.as_str()))
+            .map(|it| match &it.edges {
+                Some(edges) if !edges.contains(edge) => ErasedOwner::Other,
+                _ => ErasedOwner::Sender,
+            })
+            .max()
     }
 
     /// A record of unknown age is erased if it can be older than the erasure.
     pub fn selects(&self, run: u64, at: Timestamp, body: &RecordBody) -> bool {
         let (device, times) = (self.device.as_str(), self.clock.possible_times(run, at));
-        self.matchers.iter().any(|matcher| {
+        self.erasures.iter().map(|it| &it.matcher).any(|matcher| {
             let from = matcher.targets.messages.as_ref().and_then(|selection| selection.from);
             let assumed = [self.clock.earliest.max(from.unwrap_or_default())];
             let times = if times.is_empty() { &assumed[..] } else { &times };
@@ -113,13 +151,15 @@ impl EdgeHub {
             let page = self.cluster.read_erasures(query).await?;
             next = page.last().and_then(|last| last.id.checked_sub(1));
             for record in page {
-                let matcher = Arc::new(ErasureMatcher::new(record.targets()).map_err(EdgeError::Unavailable)?);
-                for device in matcher.targets.devices.keys() {
+                let matcher = ErasureMatcher::new(record.targets()).map_err(EdgeError::Unavailable)?;
+                let edges = concerned_edges(&record.progress);
+                let erasure = Arc::new(KnownErasure { matcher, edges });
+                for device in erasure.matcher.targets.devices.keys() {
                     filter
                         .by_device
                         .entry(device.clone())
                         .or_default()
-                        .push(matcher.clone());
+                        .push(erasure.clone());
                 }
             }
         }
@@ -146,12 +186,12 @@ impl EdgeHub {
     ) -> Result<Option<DeviceErasures<'a>>> {
         let ids = [Some(key.device.clone()), key.parent().map(|parent| parent.device)];
         let lists = ids.iter().flatten().filter_map(|id| filter.by_device.get(id));
-        let matchers: Vec<_> = lists.flatten().cloned().collect();
+        let erasures: Vec<_> = lists.flatten().cloned().collect();
         let is_unknown_to_edge =
-            |it: &Arc<ErasureMatcher>| it.is_whole_device() && it.cutoff(key.device.as_str()) >= Some(clock.earliest);
+            |it: &ErasureMatcher| it.is_whole_device() && it.cutoff(key.device.as_str()) >= Some(clock.earliest);
         let mut erased_until = None;
         // A restored cluster may lack a registration that followed the erasure.
-        if matchers.iter().any(is_unknown_to_edge) && !self.is_paused() {
+        if erasures.iter().any(|it| is_unknown_to_edge(&it.matcher)) && !self.is_paused() {
             erased_until = match read_state(&self.cluster, key).await?.registration {
                 // A child that a profile has registered has sent its first messages before upstream knew it.
                 Some(it) if it.automatic && it.gateway.is_some() => None,
@@ -159,9 +199,9 @@ impl EdgeHub {
                 None => Some(Timestamp(u64::MAX)),
             };
         }
-        Ok((!matchers.is_empty()).then(|| DeviceErasures {
+        Ok((!erasures.is_empty()).then(|| DeviceErasures {
             device: key.device.clone(),
-            matchers,
+            erasures,
             erased_until,
             clock,
         }))
@@ -178,6 +218,16 @@ mod tests {
     const DAY_MS: u64 = 86_400_000;
 
     #[test]
+    fn an_erasure_concerns_every_edge_unless_it_lists_them() {
+        for progress in ["", "{}", r#"{"edges":null}"#, r#"{"edges":{}}"#] {
+            assert_eq!(concerned_edges(progress), None, "{progress}");
+        }
+        let progress = r#"{"edges":{"pending":{"a":["lamp"]},"confirmed":["b"],"unreachable":["c"]}}"#;
+        let edges = concerned_edges(progress).unwrap();
+        assert_eq!(Vec::from_iter(edges.iter().map(DeviceId::as_str)), ["a", "b", "c"]);
+    }
+
+    #[test]
     fn an_erasure_selects_older_records_whatever_the_clock_of_the_edge() {
         let (day, device) = (|day: u64| Timestamp(day * DAY_MS), DeviceId::parse("truck").unwrap());
         let subject = ErasureSubject {
@@ -185,7 +235,8 @@ mod tests {
             until: day(102),
             messages: Some(ErasureSelection::default()),
         };
-        let matchers = vec![Arc::new(ErasureMatcher::new(subject).unwrap())];
+        let matcher = ErasureMatcher::new(subject).unwrap();
+        let known = vec![Arc::new(KnownErasure { matcher, edges: None })];
         // The outage lasts from day 100 to day 104, and the edge's current run is 2.
         for (case, run, stamped, offset_days, expected) in [
             ("before", 2, 101, 0, true),
@@ -216,7 +267,7 @@ mod tests {
             };
             let erasures = DeviceErasures {
                 device: device.clone(),
-                matchers: matchers.clone(),
+                erasures: known.clone(),
                 erased_until: None,
                 clock: UploadClock {
                     run: Some(2),

@@ -12,7 +12,7 @@ use cluster::api::digest_of;
 use cluster::quota::billable_messages;
 use futures::{stream, StreamExt};
 
-use super::erasure_filter::{ErasureFilter, UploadClock};
+use super::erasure_filter::{ErasedOwner, ErasureFilter, UploadClock};
 use super::sent::{earliest_record, sent_to};
 use super::EdgeHub;
 use crate::protocol::{
@@ -238,14 +238,23 @@ impl EdgeHub {
         context: RunContext<'_>,
         (name, is_held): (DeviceId, bool),
         id: DeviceId,
-        records: Vec<DecodedRecord>,
+        mut records: Vec<DecodedRecord>,
     ) -> Result<(DeviceId, DeviceOutcome)> {
+        // The edge may have had an erased device under the name before the child got it.
+        let former = DeviceKey::new(context.edge.tenant, name.clone());
+        let mut erased: Vec<u64> = Vec::new();
+        if let Some(erasures) = self.device_erasures(context.erasures, &former, context.clock).await? {
+            let owner = |at| erasures.erased_owner(&context.edge.device, context.run, at);
+            let selected = records.extract_if(.., |it| owner(it.at) == Some(ErasedOwner::Sender));
+            erased.extend(selected.map(|it| it.number));
+        }
         let key = DeviceKey::new(context.edge.tenant, id);
         let context = RunContext {
             cursor_run: digest_of(&context.run),
             ..context
         };
-        let outcome = self.store_device(context, (&key, is_held), records).await?;
+        let mut outcome = self.store_device(context, (&key, is_held), records).await?;
+        outcome.erased.append(&mut erased);
         Ok((name, outcome))
     }
 
@@ -259,18 +268,18 @@ impl EdgeHub {
     ) -> Result<DeviceOutcome> {
         let mut outcome = DeviceOutcome::default();
         let mut erasures = self.device_erasures(context.erasures, key, context.clock).await?;
-        let gateway = records.iter().find_map(|record| match &record.body {
+        let registration = records.iter().find_map(|record| match &record.body {
             RecordBody::State(StateRecord::ChildRegistered { gateway }) => {
-                let is_erased = erasures
+                let owner = erasures
                     .as_ref()
-                    .is_some_and(|it| it.may_precede_removal(context.run, record.at));
-                (!is_erased).then_some(gateway)
+                    .and_then(|it| it.erased_owner(&context.edge.device, context.run, record.at));
+                (owner != Some(ErasedOwner::Sender)).then_some((gateway, owner.is_some()))
             }
             _ => None,
         });
         // Also behind parked records, which may be those of a deleted child and wait for this registration.
-        if let Some(gateway) = gateway {
-            Box::pin(self.register_child(context.edge, gateway, &key.device)).await?;
+        if let Some((gateway, was_taken)) = registration {
+            Box::pin(self.register_child(context.edge, gateway, &key.device, was_taken)).await?;
             // The records of an erased id are erased only until it is registered again.
             erasures = self.device_erasures(context.erasures, key, context.clock).await?;
         }

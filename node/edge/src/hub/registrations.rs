@@ -14,7 +14,14 @@ use crate::{Result, DEADLINE};
 
 impl EdgeHub {
     /// Also succeeds if the child is not registered. Its records are then refused, and the edge parks them.
-    pub(super) async fn register_child(&self, edge: &DeviceKey, gateway: &DeviceId, child: &DeviceId) -> Result<()> {
+    /// `was_taken` says that another device had the id when the edge registered the child, and was erased since.
+    pub(super) async fn register_child(
+        &self,
+        edge: &DeviceKey,
+        gateway: &DeviceId,
+        child: &DeviceId,
+        was_taken: bool,
+    ) -> Result<()> {
         let gateway = DeviceKey::new(edge.tenant, gateway.clone());
         let register = async {
             let state = read_state(&self.cluster, &gateway).await?;
@@ -33,7 +40,17 @@ impl EdgeHub {
                 let registered = self.cluster.register_child(&gateway, child, by, DEADLINE).await;
                 return registered.map(drop);
             }
-            let id = self.cluster.resolve_child(&gateway, child, by, DEADLINE).await?;
+            let id = match child_ids::qualified(&gateway.device, child).filter(|_| was_taken) {
+                Some(id) => {
+                    self.cluster.register_child(&gateway, &id, by, DEADLINE).await?;
+                    let state = read_state(&self.cluster, &DeviceKey::new(edge.tenant, id.clone())).await?;
+                    if state.registration.and_then(|it| it.gateway).as_ref() != Some(&gateway.device) {
+                        return Ok(());
+                    }
+                    id
+                }
+                None => self.cluster.resolve_child(&gateway, child, by, DEADLINE).await?,
+            };
             if id == *child {
                 return Ok(());
             }
