@@ -229,6 +229,23 @@ def edge(cloud: Stamp, spare: Stamp) -> None:
     kept = [{"n": 6}, {"n": 7}]
     eventually("the erasure of a namesake spares a child", lambda: bodies(cloud, "bridge.fan", "acme") == kept)
 
+    # The quota delays the backlogs until one child has registered again, and the other one is erased.
+    site.api("PUT", "devices/bell", {})
+    site.unplug()
+    for name in ("switch", "bell") * 20:
+        publish(spare, "", TOKEN, f"zigbee2mqtt/{name}", {"n": 8})
+    site.run("erase", "create", "--device=switch", "--wait")
+    site.api("PUT", "devices/switch", {})
+    cloud.run("tenant", "update", "acme", "--max-messages-per-sec", "1")
+    site.proxy.is_plugged = True
+    eventually("the edge is up to date", lambda: site.has("bridge.bell") and not site.has("switch"))
+    publish(spare, "", TOKEN, "zigbee2mqtt/switch", {"n": 9})
+    site.run("erase", "create", "--device=bridge.bell", "--wait")
+    cloud.run("tenant", "update", "acme", "--max-messages-per-sec", "none")
+    site.plug()
+    eventually("only the later message arrives", lambda: bodies(cloud, "bridge.switch", "acme") == [{"n": 9}])
+    eventually("nothing erased stays parked", lambda: not site.local()["parked"])
+
 
 def restore(cluster: Stamp, restored: Stamp) -> None:
     """A restore returns the logins of deleted devices, and leaves no alias of an erased one."""

@@ -3,11 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
+use actors::device::{DeviceState, Refusal};
 use actors::edge::RecordBody;
 use actors::id::{DeviceId, DeviceKey, TenantId};
+use actors::ports::CallError;
 use actors::time::Timestamp;
 use cluster::api::ErasureQuery;
-use cluster::{ErasureMatcher, CLOCK_OFFSET_MAX_MS};
+use cluster::{child_ids, ErasureMatcher, CLOCK_OFFSET_MAX_MS};
 use serde::Deserialize;
 
 use super::EdgeHub;
@@ -22,6 +24,24 @@ const RECORDS_PER_PAGE: u32 = 1_000;
 pub(super) struct ErasureFilter {
     pub version: u64,
     by_device: BTreeMap<DeviceId, Vec<Arc<KnownErasure>>>,
+    /// For each way to read an id that was erased as a whole as `GATEWAY.NAME`: the gateways by name.
+    gateways: BTreeMap<DeviceId, BTreeSet<DeviceId>>,
+}
+
+impl ErasureFilter {
+    /// Whether records under this id may be those of a renamed child that was erased.
+    pub fn may_be_former_id(&self, id: &DeviceId) -> bool {
+        self.gateways.contains_key(id)
+    }
+
+    fn add_former_ids(&mut self, id: &DeviceId) {
+        let id = id.as_str();
+        for (at, _) in id.match_indices('.') {
+            if let (Ok(gateway), Ok(name)) = (DeviceId::parse(&id[..at]), DeviceId::parse(&id[at + 1..])) {
+                self.gateways.entry(name).or_default().insert(gateway);
+            }
+        }
+    }
 }
 
 struct KnownErasure {
@@ -155,6 +175,9 @@ impl EdgeHub {
                 let edges = concerned_edges(&record.progress);
                 let erasure = Arc::new(KnownErasure { matcher, edges });
                 for device in erasure.matcher.targets.devices.keys() {
+                    if erasure.matcher.is_whole_device() {
+                        filter.add_former_ids(device);
+                    }
                     filter
                         .by_device
                         .entry(device.clone())
@@ -175,6 +198,48 @@ impl EdgeHub {
         }
         let version = self.cluster.erasure_version(edge.tenant).await;
         version.is_ok_and(|version| report.erasures != Some(version))
+    }
+
+    /// The erasures of the children that `edge` may have registered as `name`. They have removed the aliases.
+    pub(super) async fn renamed_erasures<'a>(
+        &self,
+        filter: &ErasureFilter,
+        (edge, name): (&DeviceKey, &DeviceId),
+        clock: UploadClock<'a>,
+    ) -> Result<Vec<DeviceErasures<'a>>> {
+        let (mut found, key) = (Vec::new(), DeviceKey::new(edge.tenant, name.clone()));
+        let state = self.read_unless_quarantined(&key).await?;
+        // A restored cluster may lack the assignment of the device that has the name.
+        if self.is_paused() || state.is_none_or(|it| it.is_in_scope(name, &edge.device)) {
+            return Ok(found);
+        }
+        for gateway in filter.gateways.get(name).cloned().unwrap_or_default() {
+            let key = DeviceKey::new(edge.tenant, gateway.clone());
+            let Some(state) = self.read_unless_quarantined(&key).await? else {
+                continue;
+            };
+            let may_have_registered = if state.registration.is_some() {
+                state.is_in_scope(&gateway, &edge.device) && self.registers_children(&key, &state)
+            } else {
+                filter.by_device.contains_key(&gateway)
+            };
+            if let Some(id) = child_ids::replacement_for(&gateway, name).filter(|_| may_have_registered) {
+                found.extend(filter.by_device.get(&id).cloned().map(|erasures| DeviceErasures {
+                    device: id,
+                    erasures,
+                    erased_until: None,
+                    clock,
+                }));
+            }
+        }
+        Ok(found)
+    }
+
+    async fn read_unless_quarantined(&self, key: &DeviceKey) -> Result<Option<DeviceState>> {
+        match read_state(&self.cluster, key).await {
+            Err(CallError::Refused(Refusal::Quarantined)) => Ok(None),
+            read => Ok(Some(read?)),
+        }
     }
 
     /// `None` if the device has no erasures.

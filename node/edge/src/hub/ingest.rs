@@ -223,12 +223,27 @@ impl EdgeHub {
         records: Vec<DecodedRecord>,
     ) -> Result<(DeviceId, DeviceOutcome, Option<DeviceId>)> {
         let key = DeviceKey::new(context.edge.tenant, device);
-        let outcome = self.store_device(context, (&key, is_held), records).await?;
+        let mut times: Vec<(u64, Timestamp)> = Vec::new();
+        if context.erasures.may_be_former_id(&key.device) {
+            times.extend(records.iter().map(|it| (it.number, it.at)));
+        }
+        let mut outcome = self.store_device(context, (&key, is_held), records).await?;
         let id = if outcome.refused.is_some() || !outcome.erased.is_empty() {
             Box::pin(self.renamed_child(context.edge, &key.device)).await?
         } else {
             None
         };
+        // Parked, the records of a renamed child that was erased would go to the next device with the name.
+        times.retain(|(number, _)| outcome.refused.is_some_and(|(first, _)| *number >= first));
+        if id.is_none() && !times.is_empty() {
+            let child = (context.edge, &key.device);
+            let found = Box::pin(self.renamed_erasures(context.erasures, child, context.clock)).await?;
+            for erasures in found {
+                let owner = |at| erasures.erased_owner(&context.edge.device, context.run, at);
+                let erased = times.iter().filter(|it| owner(it.1) == Some(ErasedOwner::Sender));
+                outcome.erased.extend(erased.map(|it| it.0));
+            }
+        }
         Ok((key.device, outcome, id))
     }
 

@@ -84,7 +84,7 @@ impl EdgeHub {
         }
     }
 
-    fn registers_children(&self, gateway: &DeviceKey, state: &DeviceState) -> bool {
+    pub(super) fn registers_children(&self, gateway: &DeviceKey, state: &DeviceState) -> bool {
         let definitions = self.cluster.definitions().borrow().clone();
         let find = |name| node_profile_catalog::find(&definitions, gateway.tenant, name).ok();
         state
