@@ -4,9 +4,11 @@
 //! This state is only in memory, and no decision depends on it.
 
 use super::context::RuleInput;
+use super::telemetry_input::TelemetryInput;
 use super::verdict::RuleVerdict;
 use super::{Rule, SkipReason};
 use crate::expr::{Expr, FieldPath, NameRoot, COMPONENT};
+use crate::payload::is_through_profile;
 use crate::payload::sparkplug::is_sparkplug;
 
 const STREAM: &str = "stream";
@@ -56,6 +58,11 @@ impl RaisingSeries {
                 let Some((began, ended)) = self.0.swap_remove(position).1.zip(ReadingSeries::of(input)) else {
                     return;
                 };
+                // Firmware that was written for Holdfast uses streams for kinds of messages, such as faults and resets.
+                let is_native = |it: &TelemetryInput<'_>| !is_through_profile(&it.recorded.telemetry);
+                if ended.key == STREAM && input.telemetry().is_some_and(is_native) {
+                    return;
+                }
                 let is_same = began == ended || input.telemetry().is_some_and(|it| it.has_sibling(&began.name));
                 if is_same || rule.field_paths.is_empty() || rule.clear.iter().any(names_series) {
                     return;

@@ -131,6 +131,26 @@ fn a_backtest_warns_about_series_that_arrive_separately() {
 }
 
 #[test]
+fn a_stream_that_clears_another_is_counted_only_through_a_profile() {
+    for has_profile in [true, false] {
+        let mut fixture = RuleFixture::with_rule("hot", json!({ "raise": "body.t > 80" }));
+        for (stream, t) in [("oven", 95), ("hall", 20)] {
+            let topic = (actors::payload::TOPIC_PROPERTY.to_owned(), stream.to_owned());
+            let telemetry = TelemetryMessage {
+                stream: stream.into(),
+                body: json!({ "t": t }).to_string().into_bytes(),
+                properties: Vec::from_iter(has_profile.then_some(topic)),
+                ..TelemetryMessage::default()
+            };
+            let origin = WriteOrigin::Operator;
+            fixture.execute(Command::RecordTelemetry { origin, telemetry });
+        }
+        let counts = fixture.rules.all[0].unevaluated.counts();
+        assert_eq!(counts.iter().any(|it| it.reason.name() == "mixed_series"), has_profile);
+    }
+}
+
+#[test]
 fn a_series_that_ends_the_condition_of_another_is_counted() {
     let pack = |values: &[(&str, u32)]| {
         Value::from_iter(values.iter().map(|(name, t)| json!({ "bn": name, "n": "t", "v": t })))
