@@ -188,6 +188,44 @@ fn alarms_follow_the_order_on_the_edge() {
     }
 }
 
+/// An alarm that `high` readings have raised stays open across an older reading, so it may stand for several.
+#[test]
+fn no_short_backlog_of_two_priorities_loses_or_invents_an_alarm() {
+    let outcome = |rule, readings: &str| {
+        let mut upstream = Upstream::new(rule);
+        upstream.upload(readings, EdgeClock::Right, true);
+        let (cleared, open) = upstream.outcome();
+        (cleared + usize::from(open == ACTIVE), open)
+    };
+    for rule in [THRESHOLD, HOLD, r#"{"raise":"body.t > 80","hold":"25s"}"#] {
+        for code in 0..1_usize << 12 {
+            let words = (0..6).map(|at| ["20", "95", "H20", "H95"][code >> (2 * at) & 3]);
+            let readings = Vec::from_iter(words).join(" ");
+            let (found, expected) = (outcome(rule, &readings), outcome(rule, &readings.replace('H', "")));
+            let is_open_alike = found.1 == expected.1 || (found.1, expected.1) == (ACTIVE, Some(AlarmState::Pending));
+            let is_counted_alike = (expected.0.min(1)..=expected.0).contains(&found.0);
+            assert!(
+                is_open_alike && is_counted_alike,
+                "{rule} {readings}: {found:?}, not {expected:?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_hold_may_span_more_readings_than_a_rule_remembers() {
+    for (repeated, end, expected) in [
+        ("H95", "H95", (0, ACTIVE)),
+        ("H95", "H20", (1, None)),
+        ("H95 95", "H95", (0, ACTIVE)),
+        ("H95 95", "20", (1, None)),
+    ] {
+        let mut upstream = Upstream::new(r#"{"raise":"body.t > 80","hold":"250s"}"#);
+        upstream.upload(&format!("{} {end}", [repeated; 40].join(" ")), EdgeClock::Right, true);
+        assert_eq!(upstream.outcome(), expected, "{repeated} {end}");
+    }
+}
+
 #[test]
 fn an_alarm_returns_if_an_incomplete_window_has_cleared_it() {
     let mut upstream = Upstream::new(r#"{"window":{"last":3},"raise":"avg(body.t) > 60"}"#);

@@ -63,6 +63,24 @@ impl RuleOrder {
         }
     }
 
+    /// The index of the earliest reading from `since` on after which others may be missing, if the next is at `newest`.
+    fn first_gap(&self, since: Timestamp, newest: ReadingPosition) -> Option<usize> {
+        let (mut next, mut gap) = (newest, None);
+        for (index, reading) in self.recent.iter().enumerate().rev() {
+            if next.queue != EdgeQueue::High {
+                break;
+            }
+            if reading.position.seq.is_none_or(|seq| next.seq > seq.checked_add(1)) {
+                gap = Some(index);
+            }
+            if reading.at <= since {
+                break;
+            }
+            next = reading.position;
+        }
+        gap
+    }
+
     /// Whether the numbers show that no reading is missing between the replay and the newest reading.
     fn is_gapless(&self) -> bool {
         let Some(replay) = &self.replay else { return false };
@@ -284,17 +302,15 @@ impl RuleEvaluator<'_> {
         let Some(alarm) = pending.filter(|alarm| alarm.since.plus_millis(rule.hold_ms) <= placement.at) else {
             return;
         };
-        let (own, previous) = (placement.position, order.recent.last().map(|it| it.position));
-        let is_next = |previous: &ReadingPosition| previous.seq.is_some_and(|seq| own.seq <= seq.checked_add(1));
-        match previous.filter(|previous| own.queue == EdgeQueue::High && !is_next(previous)) {
-            Some(_) if order.replay.is_some() => {}
-            Some(previous) => {
+        match order.first_gap(alarm.since, placement.position) {
+            _ if order.replay.is_some() => {}
+            Some(index) => {
                 order.replay = Some(OrderedReplay {
                     last: ReadingPosition {
                         queue: EdgeQueue::High,
-                        ..previous
+                        ..order.recent[index].position
                     },
-                    passed: order.recent.len(),
+                    passed: index + 1,
                     excursion: Some(Excursion {
                         since: alarm.since,
                         values: alarm.values.clone(),
@@ -305,7 +321,6 @@ impl RuleEvaluator<'_> {
                     panes: Vec::new(),
                 })
             }
-            None if order.replay.is_some() => {}
             None => self.end_hold(rule, alarm.since.plus_millis(rule.hold_ms)),
         }
     }

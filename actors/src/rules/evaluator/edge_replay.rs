@@ -48,6 +48,13 @@ impl OrderedReplay {
     fn is_raised(&self) -> bool {
         self.excursion.as_ref().is_some_and(|it| it.is_held)
     }
+
+    /// Whether it only waits to decide a hold, and has begun after `reading`, which precedes the recent one at `index`.
+    /// Finishing it would decide the hold without the readings that follow this one.
+    fn goes_back_for(&self, reading: &OrderedReading, index: usize) -> bool {
+        let is_waiting = self.last.queue == EdgeQueue::High && self.excursion.as_ref().is_some_and(|it| !it.is_held);
+        is_waiting && reading.position.queue > EdgeQueue::High && index < self.passed
+    }
 }
 
 fn verdict_of((raise, clear): (Option<bool>, bool), values: String) -> RuleVerdict {
@@ -69,6 +76,12 @@ impl RuleEvaluator<'_> {
         (input, values): (&RuleInput<'_>, String),
     ) {
         let (index, queue) = (order.recent.len().saturating_sub(newer), reading.position.queue);
+        if let Some(replay) = order.replay.as_mut().filter(|it| it.goes_back_for(&reading, index)) {
+            replay.passed = index;
+            if replay.excursion.as_ref().is_some_and(|it| reading.at < it.since) {
+                replay.excursion = self.excursion_before(rule, &order.recent, index, &values);
+            }
+        }
         let is_other_pass =
             |it: &OrderedReplay| index < it.passed || ![queue, EdgeQueue::High].contains(&it.last.queue);
         if order.replay.as_ref().is_some_and(is_other_pass) {
@@ -77,11 +90,7 @@ impl RuleEvaluator<'_> {
         let mut replay = order.replay.take().unwrap_or_else(|| OrderedReplay {
             last: reading.position,
             passed: index,
-            excursion: order.recent.get(index).filter(|it| it.was_raised).map(|_| Excursion {
-                is_held: true,
-                is_recorded: true,
-                ..Excursion::default()
-            }),
+            excursion: self.excursion_before(rule, &order.recent, index, &values),
             is_cleared: false,
             panes: match (rule.window, &rule.time, self.panes(rule)) {
                 (RuleWindow::Last(_), None, panes) => panes[..panes.len().saturating_sub(newer)].to_vec(),
@@ -105,6 +114,39 @@ impl RuleEvaluator<'_> {
         }
         order.replay = Some(replay);
         order.compact(rule);
+    }
+
+    /// The excursion in progress before `recent[index]`. `values` are used if its own are no longer known.
+    fn excursion_before(
+        &self,
+        rule: &Rule,
+        recent: &[OrderedReading],
+        index: usize,
+        values: &str,
+    ) -> Option<Excursion> {
+        if recent.get(index).is_some_and(|it| it.was_raised) {
+            return Some(Excursion {
+                is_held: true,
+                is_recorded: true,
+                ..Excursion::default()
+            });
+        }
+        if rule.hold_ms == 0 || rule.time.is_some() {
+            return None;
+        }
+        let is_holding = |it: &&OrderedReading| it.outcome.0 == Some(true) && !it.is_raised;
+        let first = recent[..index].iter().rev().take_while(is_holding).last()?;
+        // The reading that began it may be forgotten.
+        let pending = self
+            .alarm(&rule.name)
+            .filter(|it| it.raised_at.is_none() && it.since <= first.at);
+        let pending = pending.filter(|_| recent[..index].iter().all(|it| is_holding(&it)));
+        Some(Excursion {
+            since: pending.map_or(first.at, |alarm| alarm.since),
+            values: pending.map_or(values, |alarm| &alarm.values).to_owned(),
+            is_shared: true,
+            ..Excursion::default()
+        })
     }
 
     /// Continues the replay with those of `recent` that it has not passed yet.
