@@ -83,6 +83,8 @@ pub struct RuleOrder {
     /// Recent readings that may have overtaken others, oldest first.
     pub recent: Vec<OrderedReading>,
     pub replay: Option<OrderedReplay>,
+    /// For a rule with a hold: since when `raise` has been true in consecutive messages, up to the newest reading.
+    pub unbroken_since: Option<Timestamp>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

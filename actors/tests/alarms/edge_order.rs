@@ -188,7 +188,7 @@ fn alarms_follow_the_order_on_the_edge() {
     }
 }
 
-/// An alarm that `high` readings have raised stays open across an older reading, so it may stand for several.
+/// An alarm that `high` readings have raised stays open across an older reading, so it may replace several.
 #[test]
 fn no_short_backlog_of_two_priorities_loses_or_invents_an_alarm() {
     let outcome = |rule, readings: &str| {
@@ -224,6 +224,26 @@ fn a_hold_may_span_more_readings_than_a_rule_remembers() {
         upstream.upload(&format!("{} {end}", [repeated; 40].join(" ")), EdgeClock::Right, true);
         assert_eq!(upstream.outcome(), expected, "{repeated} {end}");
     }
+}
+
+#[test]
+fn a_long_excursion_raises_its_alarm_among_short_ones() {
+    let outcome = |runs: &[(&str, usize)]| {
+        let words = runs.iter().flat_map(|(word, count)| vec![*word; *count]);
+        let mut upstream = Upstream::new(r#"{"raise":"body.t > 80","hold":"250s"}"#);
+        upstream.upload(&Vec::from_iter(words).join(" "), EdgeClock::Right, true);
+        upstream.outcome()
+    };
+    let blips = [("H95", 4), ("20", 10)].repeat(12);
+    for before in [&blips[..2], &blips] {
+        assert_eq!(outcome(before), (0, None));
+        assert_eq!(outcome(&[before, &[("H95", 40)]].concat()), (0, ACTIVE));
+        let ended = [before, &[("H95", 40), ("20", 5)], &blips[..2]].concat();
+        assert_eq!(outcome(&ended), (1, None));
+    }
+    // The rule cannot evaluate `null`, as with the messages of another stream.
+    let interrupted = [("H95", 4), ("20", 10), ("H95 null", 20), ("20", 5)];
+    assert_eq!(outcome(&interrupted), (1, None));
 }
 
 #[test]

@@ -44,6 +44,11 @@ pub(super) fn positions_in(events: &[Event]) -> Vec<(u64, ReadingPosition)> {
     pairs.collect()
 }
 
+/// Whether the numbers show that the edge has no message between the two.
+fn is_next(previous: &OrderedReading, next: ReadingPosition) -> bool {
+    previous.position.seq.is_some_and(|seq| next.seq <= seq.checked_add(1))
+}
+
 impl RuleOrder {
     /// Keeps the first and the last of consecutive readings with the same outcome, and at most the limit.
     pub(super) fn compact(&mut self, rule: &Rule) {
@@ -53,7 +58,11 @@ impl RuleOrder {
                 && three.iter().all(|it| it.outcome == three[0].outcome)
                 && (is_full || three[1].position.queue != EdgeQueue::High)
         };
-        let redundant = self.recent.windows(3).position(is_redundant).map(|first| first + 1);
+        // A hold needs the readings on both sides of a long pause.
+        let span_ms = |three: &[OrderedReading]| three[2].at.0.saturating_sub(three[0].at.0);
+        let candidates = self.recent.windows(3).enumerate().filter(|it| is_redundant(it.1));
+        let chosen = candidates.min_by_key(|it| (rule.hold_ms > 0).then(|| span_ms(it.1)));
+        let redundant = chosen.map(|(first, _)| first + 1);
         let Some(index) = redundant.or(is_full.then_some(0)) else {
             return;
         };
@@ -70,7 +79,7 @@ impl RuleOrder {
             if next.queue != EdgeQueue::High {
                 break;
             }
-            if reading.position.seq.is_none_or(|seq| next.seq > seq.checked_add(1)) {
+            if !is_next(reading, next) {
                 gap = Some(index);
             }
             if reading.at <= since {
@@ -117,6 +126,7 @@ impl RuleEvaluator<'_> {
                 (reading.outcome, reading.values) = ((Some(reading.is_raised), !reading.is_raised), Vec::new());
             }
             (order.rule, order.revision, order.replay) = (rule.name.clone(), rule.revision, None);
+            order.unbroken_since = None;
         }
         order
     }
@@ -206,7 +216,10 @@ impl RuleEvaluator<'_> {
         } else {
             self.end_passed_replay(rule, &mut order, placement);
             if rule.hold_ms > 0 && rule.time.is_none() {
-                self.advance_hold(rule, &mut order, placement);
+                let is_continued = order.recent.last().is_some_and(|it| is_next(it, placement.position));
+                let since = order.unbroken_since.filter(|_| is_continued);
+                self.advance_hold(rule, &mut order, placement, since);
+                order.unbroken_since = (outcome.0 == Some(true)).then(|| since.unwrap_or(placement.at));
                 verdict.since = Some(placement.at);
             }
             reading.was_raised = self.is_raised(rule);
@@ -296,13 +309,16 @@ impl RuleEvaluator<'_> {
     }
 
     /// Raises a pending alarm whose hold had elapsed on the edge before this reading. If the reading may have overtaken
-    /// one that ended the condition, the replay decides.
-    fn advance_hold(&mut self, rule: &Rule, order: &mut RuleOrder, placement: Placement) {
+    /// one that ended the condition, the replay decides. No reading is missing from `unbroken` on.
+    fn advance_hold(&mut self, rule: &Rule, order: &mut RuleOrder, placement: Placement, unbroken: Option<Timestamp>) {
         let pending = self.alarm(&rule.name).filter(|alarm| alarm.raised_at.is_none());
         let Some(alarm) = pending.filter(|alarm| alarm.since.plus_millis(rule.hold_ms) <= placement.at) else {
             return;
         };
         match order.first_gap(alarm.since, placement.position) {
+            _ if unbroken.is_some_and(|since| since.plus_millis(rule.hold_ms) <= placement.at) => {
+                self.end_hold(rule, alarm.since.plus_millis(rule.hold_ms));
+            }
             _ if order.replay.is_some() => {}
             Some(index) => {
                 order.replay = Some(OrderedReplay {
