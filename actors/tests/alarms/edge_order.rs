@@ -37,6 +37,8 @@ struct Upstream {
     watermark: Timestamp,
     /// The latest state of each alarm that was raised, by number.
     alarms: BTreeMap<u64, AlarmState>,
+    /// Whether an alarm was raised with its notifications and actions, and has not only entered the history.
+    has_announced: bool,
 }
 
 fn edge() -> DeviceId {
@@ -66,6 +68,7 @@ impl Upstream {
             now: NOW,
             watermark: Timestamp(0),
             alarms: BTreeMap::new(),
+            has_announced: false,
         };
         upstream.run(&Command::PutDevice {
             status: RegistrationStatus::Enabled,
@@ -95,6 +98,7 @@ impl Upstream {
             match event {
                 Event::AlarmChanged(it) if it.alarm.raised_at.is_some() => {
                     self.alarms.insert(it.alarm.number, it.alarm.state());
+                    self.has_announced |= it.alarm.state() == AlarmState::Active;
                 }
                 _ => {}
             }
@@ -195,6 +199,7 @@ fn no_short_backlog_of_two_priorities_loses_or_invents_an_alarm() {
         let mut upstream = Upstream::new(rule);
         upstream.upload(readings, EdgeClock::Right, true);
         let (cleared, open) = upstream.outcome();
+        assert_eq!(upstream.has_announced, !upstream.alarms.is_empty(), "{rule} {readings}");
         (cleared + usize::from(open == ACTIVE), open)
     };
     for rule in [THRESHOLD, HOLD, r#"{"raise":"body.t > 80","hold":"25s"}"#] {

@@ -324,6 +324,10 @@ impl RuleEvaluator<'_> {
             return;
         }
         let raised_at = excursion.since.plus_millis(rule.hold_ms);
+        // A pending alarm has announced nothing. The end of the replay begins it again if its condition still holds.
+        if rule.decides_on_arrival() && self.alarm(&rule.name).is_some_and(|it| it.raised_at.is_none()) {
+            self.apply_verdict(rule, verdict_of((Some(false), true), String::new()));
+        }
         if self.alarm(&rule.name).is_none() {
             self.begin_excursion(rule, excursion.since, excursion.values);
             self.end_hold(rule, raised_at);
