@@ -151,7 +151,8 @@ def modules(cloud: Stamp, edge: Stamp) -> None:
         return site.run("edge", "logs", NAME, *options, code=None)
 
     command = [edge.binary, "edge", "agent", "--dir", str(edge.directory), "--state-dir", str(root / "modules")]
-    agent = subprocess.Popen(command + ([] if os.geteuid() == 0 else ["--same-user"]))
+    # An agent kills all processes of its modules' users, and `edges_modules.py` may run at the same time.
+    agent = subprocess.Popen(command + (["--first-uid", "60800"] if os.geteuid() == 0 else ["--same-user"]))
     try:
         good = 'case "$HOLDFAST_MODULE_CONFIG" in *plc*) exit 2;; esac; seq 100000'
         bad = f"[ -e {plc} ] || {{ printf 'no \\033[2JPLC for %s' $HOLDFAST_TOKEN; exit 1; }}"
