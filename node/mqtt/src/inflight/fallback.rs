@@ -1,4 +1,4 @@
-//! Stores the patch of a device with a profile as telemetry if the twin has no room for it.
+//! Stores the patch of a device with a profile as telemetry if the twin would exceed its size limit.
 //!
 //! The entry of the patch becomes the command that stores the message, so the publish is acknowledged after that.
 

@@ -99,7 +99,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         }
     }
 
-    /// Queues the patch, which is stored as telemetry if the twin has no room for it. Returns `false` if it waits.
+    /// Queues the patch, which is stored as telemetry if the twin would be too large. Returns `false` if it waits.
     fn report_or_store(
         &mut self,
         publish: Box<Publish>,

@@ -319,7 +319,7 @@ impl FieldExtractor {
     }
 
     /// The field that a plain-text value such as `online` adds before its own, so that the column `value` has the
-    /// numbers of such readings whichever type comes first.
+    /// numbers of such readings even if text arrives first.
     fn plain_number_field(&self, row: &RowContent<'_>, new: &[FieldKey]) -> Option<FieldKey> {
         let [field] = new else { return None };
         let node = *self.paths[0].children.get(PLAIN_VALUE)?;
