@@ -218,6 +218,26 @@ fn no_short_backlog_of_two_priorities_loses_or_invents_an_alarm() {
 }
 
 #[test]
+fn an_earlier_alarm_does_not_displace_a_pending_one() {
+    for count in [1, 15, 16, 17, 40] {
+        for (start, repeated) in [
+            ("L95 L95 L95 L20", "H20"),
+            ("L95 L95 L95 L20", "H95"),
+            ("95 95 95 20", "H95 H20"),
+            ("H95 L95 L95 L20", "H95"),
+        ] {
+            let readings = format!("{start} {} H95", vec![repeated; count].join(" "));
+            let mut upstream = Upstream::new(HOLD);
+            upstream.upload(&readings, EdgeClock::Right, true);
+            upstream.now = upstream.now.plus_millis(60_000);
+            upstream.watermark = upstream.now;
+            upstream.run(&Command::ReadDevice);
+            assert_eq!(upstream.outcome().1, ACTIVE, "{readings}");
+        }
+    }
+}
+
+#[test]
 fn a_hold_may_span_more_readings_than_a_rule_remembers() {
     for (repeated, end, expected) in [
         ("H95", "H95", (0, ACTIVE)),

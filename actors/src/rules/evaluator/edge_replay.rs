@@ -257,6 +257,9 @@ impl RuleEvaluator<'_> {
             let verdict = newest.and_then(|panes| self.replay_window(rule, &panes, None));
             is_continued = verdict.is_some_and(|it| it.raise == Some(true)) && replay.is_raised();
         }
+        // Whatever has been forgotten, an excursion that includes the newest reading has not ended.
+        let is_newest_true = order.recent.last().is_some_and(|it| it.outcome.0 == Some(true));
+        is_continued |= rule.decides_on_arrival() && !is_exact && is_newest_true && !self.is_raised(rule);
         if let Some(excursion) = replay.excursion.take_if(|it| is_continued && !it.is_recorded) {
             return self.continue_excursion(rule, excursion);
         }
@@ -324,8 +327,10 @@ impl RuleEvaluator<'_> {
             return;
         }
         let raised_at = excursion.since.plus_millis(rule.hold_ms);
-        // A pending alarm has announced nothing. The end of the replay begins it again if its condition still holds.
-        if rule.decides_on_arrival() && self.alarm(&rule.name).is_some_and(|it| it.raised_at.is_none()) {
+        // A pending alarm has announced nothing, so it can make way.
+        let pending = self.alarm(&rule.name).filter(|it| it.raised_at.is_none());
+        let pending = pending.filter(|_| rule.decides_on_arrival()).cloned();
+        if pending.is_some() {
             self.apply_verdict(rule, verdict_of((Some(false), true), String::new()));
         }
         if self.alarm(&rule.name).is_none() {
@@ -335,7 +340,12 @@ impl RuleEvaluator<'_> {
                 at: Some(end),
                 ..verdict_of((Some(false), true), String::new())
             };
-            return self.apply_verdict(rule, cleared);
+            self.apply_verdict(rule, cleared);
+            // If it began earlier, the end of the replay begins another, provided that the condition holds again.
+            if let Some(later) = pending.filter(|it| it.since >= end) {
+                self.begin_excursion(rule, later.since, later.values);
+            }
+            return;
         }
         let alarm = Alarm {
             raised_at: Some(raised_at),
