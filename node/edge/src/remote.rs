@@ -1,7 +1,7 @@
 //! The arguments of the [`crate::protocol::EdgeOperation`]s that manage an edge from upstream, and the state of its
 //! settings. All are sent as JSON, so fields can be added.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use actors::id::DeviceId;
 use actors::time::Timestamp;
@@ -65,6 +65,28 @@ pub struct LogQuery {
     /// Selects what the node wrote before its last start, or a module before its last failure.
     pub is_previous: bool,
     pub lines: usize,
+}
+
+/// The edges that an erasure concerns. It is part of the erasure's progress, which requires
+/// [`actors::level::Level::UNATTENDED_EDGES`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct EdgeCopies {
+    /// The devices of each edge that has not confirmed.
+    pub pending: BTreeMap<DeviceId, BTreeSet<DeviceId>>,
+    /// The devices of each edge that has confirmed.
+    pub erased: BTreeMap<DeviceId, BTreeSet<DeviceId>>,
+    /// The devices that were already deleted, so that their edges are unknown.
+    pub deleted: BTreeSet<DeviceId>,
+    /// The edges that may have had one of those. They do not receive its id.
+    pub unreachable: BTreeSet<DeviceId>,
+}
+
+impl EdgeCopies {
+    pub fn may_have_had(&self, edge: &DeviceId, device: &DeviceId) -> bool {
+        let mut own = self.pending.get(edge).into_iter().chain(self.erased.get(edge));
+        own.any(|devices| devices.contains(device)) || self.unreachable.contains(edge) && self.deleted.contains(device)
+    }
 }
 
 /// The part of an erasure that concerns one edge. Its times are those of upstream.

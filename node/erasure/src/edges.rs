@@ -11,8 +11,7 @@ use actors::level::Level;
 use actors::time::Timestamp;
 use cluster::api::{ErasureRecord, ErasureStep};
 use futures::stream::{FuturesUnordered, StreamExt as _};
-use node_edge::remote::EdgeErasure;
-use serde::{Deserialize, Serialize};
+use node_edge::remote::{EdgeCopies, EdgeErasure};
 use tokio::time::Instant;
 
 use crate::creation::for_each;
@@ -29,18 +28,6 @@ const PAUSE_MAX: Duration = Duration::from_secs(3_600);
 const RESCAN_INTERVAL: Duration = Duration::from_secs(900);
 /// Each edge has at most one.
 const CONCURRENT_REQUESTS_MAX: usize = 32;
-
-/// The edges that an erasure concerns. Storing it requires [`Level::UNATTENDED_EDGES`].
-/// The filter of the edges' uploads reads its JSON too.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct EdgeCopies {
-    /// The devices of each edge that has not confirmed.
-    pending: BTreeMap<DeviceId, BTreeSet<DeviceId>>,
-    confirmed: BTreeSet<DeviceId>,
-    /// The edges that may have had a device that was already deleted. They do not receive its id.
-    unreachable: BTreeSet<DeviceId>,
-}
 
 /// An edge, and the id of an erasure that it has not confirmed.
 pub(crate) type PendingErasure = (DeviceKey, u64);
@@ -74,12 +61,13 @@ impl ErasureService {
         let read =
             |id: DeviceId| async move { Ok((self.edges.edges_of(&DeviceKey::new(tenant, id.clone())).await?, id)) };
         for (edges, device) in for_each(devices.into_iter(), read).await? {
-            if edges.is_none() && copies.unreachable.is_empty() {
-                copies.unreachable.extend(all.iter().map(|edge| edge.device.clone()));
-            }
+            copies.deleted.extend(edges.is_none().then(|| device.clone()));
             for edge in edges.unwrap_or_default() {
                 copies.pending.entry(edge).or_default().insert(device.clone());
             }
+        }
+        if !copies.deleted.is_empty() {
+            copies.unreachable.extend(all.iter().map(|edge| edge.device.clone()));
         }
         Ok(Some(copies))
     }
@@ -96,12 +84,12 @@ impl ErasureService {
                 copies.pending.keys(),
             ),
             sentence(
-                "It is unknown which edge had a device that was already deleted, so these edges may have its data until their feeds expire",
+                "It is unknown which edge had a device that was already deleted, so these edges may have its data until their feeds expire, and what they have not yet uploaded under its id is erased, even if a new child with that name sent it",
                 copies.unreachable.iter(),
             ),
             sentence(
                 "These edges have erased their history and feeds, but their modules keep what they received, and their buffers keep a message until an hour after its upload",
-                copies.confirmed.iter(),
+                copies.erased.keys(),
             ),
         ];
         sentences.into_iter().flatten().collect()
@@ -160,7 +148,7 @@ impl ErasureService {
         let mut progress = ErasureProgress::of(&record);
         let copies = progress.edges.get_or_insert_default();
         copies.pending.remove(&edge.device);
-        copies.confirmed.insert(edge.device.clone());
+        copies.erased.insert(edge.device.clone(), own);
         (record.progress, record.revision) = (progress.to_json(), record.revision + 1);
         let step = ErasureStep::PutRecord(Box::new(record));
         Ok(self.cluster.apply_erasure_step(ShardId::CATALOG, step).await?)

@@ -19,7 +19,7 @@ mod search;
 mod service;
 mod uploads;
 
-pub use edges::EdgeCopies;
 pub use error::ErasureError;
+pub use node_edge::remote::EdgeCopies;
 pub use request::ErasureRequest;
 pub use service::ErasureService;

@@ -15,6 +15,7 @@ use serde::Deserialize;
 use super::EdgeHub;
 use crate::calls::read_state;
 use crate::protocol::{ClockError, EdgeError, EdgeReport};
+use crate::remote::EdgeCopies;
 use crate::{lock, Result};
 
 const RECORDS_PER_PAGE: u32 = 1_000;
@@ -46,25 +47,17 @@ impl ErasureFilter {
 
 struct KnownErasure {
     matcher: ErasureMatcher,
-    /// The edges that may have had one of its devices. `None` if any may have.
-    edges: Option<BTreeSet<DeviceId>>,
+    /// `None` if any edge may have had its devices.
+    edges: Option<EdgeCopies>,
 }
 
-/// Reads [`KnownErasure::edges`] from the progress of an erasure. An edge stays in it after it has confirmed.
-fn concerned_edges(progress: &str) -> Option<BTreeSet<DeviceId>> {
+/// Reads [`KnownErasure::edges`] from the progress of an erasure.
+fn concerned_edges(progress: &str) -> Option<EdgeCopies> {
     #[derive(Deserialize)]
     struct Progress {
-        edges: Option<Edges>,
+        edges: Option<EdgeCopies>,
     }
-    #[derive(Deserialize)]
-    struct Edges {
-        pending: BTreeMap<DeviceId, BTreeSet<DeviceId>>,
-        confirmed: Vec<DeviceId>,
-        unreachable: Vec<DeviceId>,
-    }
-    let edges = serde_json::from_str::<Progress>(progress).ok()?.edges?;
-    let pending = edges.pending.into_keys();
-    Some(pending.chain(edges.confirmed).chain(edges.unreachable).collect())
+    serde_json::from_str::<Progress>(progress).ok()?.edges
 }
 
 /// Whose device had the id of a record when it was erased as a whole.
@@ -127,7 +120,7 @@ impl DeviceErasures<'_> {
             .iter()
             .filter(|it| it.matcher.is_whole_device() && Some(oldest) <= it.matcher.cutoff(self.device.as_str()))
             .map(|it| match &it.edges {
-                Some(edges) if !edges.contains(edge) => ErasedOwner::Other,
+                Some(edges) if !edges.may_have_had(edge, &self.device) => ErasedOwner::Other,
                 _ => ErasedOwner::Sender,
             })
             .max()
@@ -283,13 +276,43 @@ mod tests {
     const DAY_MS: u64 = 86_400_000;
 
     #[test]
-    fn an_erasure_concerns_every_edge_unless_it_lists_them() {
-        for progress in ["", "{}", r#"{"edges":null}"#, r#"{"edges":{}}"#] {
-            assert_eq!(concerned_edges(progress), None, "{progress}");
+    fn an_erased_id_belongs_only_to_the_edges_that_may_have_had_it() {
+        use ErasedOwner::{Other, Sender};
+        let id = |text| DeviceId::parse(text).unwrap();
+        for (edges, expected) in [
+            ("null", Sender),
+            (r#"{"pending":{"a":["lamp"]}}"#, Sender),
+            (r#"{"erased":{"a":["lamp"]}}"#, Sender),
+            (r#"{"deleted":["lamp"],"unreachable":["a","b"]}"#, Sender),
+            ("{}", Other),
+            (r#"{"pending":{"a":["pump"],"b":["lamp"]}}"#, Other),
+            (r#"{"erased":{"a":["pump"],"b":["lamp"]}}"#, Other),
+            (r#"{"deleted":["pump"],"unreachable":["a","b"]}"#, Other),
+        ] {
+            let subject = ErasureSubject {
+                device: DeviceKey::new(TenantId::DEFAULT, id("lamp")),
+                until: Timestamp(20),
+                messages: None,
+            };
+            let erasure = KnownErasure {
+                matcher: ErasureMatcher::new(subject).unwrap(),
+                edges: concerned_edges(&format!(r#"{{"edges":{edges}}}"#)),
+            };
+            let erasures = DeviceErasures {
+                device: id("lamp"),
+                erasures: vec![Arc::new(erasure)],
+                erased_until: None,
+                clock: UploadClock {
+                    run: Some(1),
+                    offset_ms: 0,
+                    errors: &[],
+                    earliest: Timestamp(0),
+                    now: Timestamp(30),
+                },
+            };
+            let owner = erasures.erased_owner(&id("a"), 1, Timestamp(10));
+            assert_eq!(owner, Some(expected), "{edges}");
         }
-        let progress = r#"{"edges":{"pending":{"a":["lamp"]},"confirmed":["b"],"unreachable":["c"]}}"#;
-        let edges = concerned_edges(progress).unwrap();
-        assert_eq!(Vec::from_iter(edges.iter().map(DeviceId::as_str)), ["a", "b", "c"]);
     }
 
     #[test]
