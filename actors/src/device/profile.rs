@@ -31,6 +31,11 @@ impl DeviceProfileState {
 }
 
 impl DeviceState {
+    /// The latest Sparkplug B birth.
+    pub fn birth(&self) -> Option<&BirthTable> {
+        self.profile.as_ref()?.birth.as_deref()
+    }
+
     /// `None` unless the device has published a Sparkplug B birth.
     pub fn known_metrics(&self) -> Option<&KnownMetrics> {
         let profile = self.profile.as_deref()?;

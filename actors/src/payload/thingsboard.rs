@@ -2,6 +2,9 @@
 //!
 //! Its SDKs send a list even for one reading, so the fields would otherwise be reachable only by an index.
 
+use std::sync::LazyLock;
+
+use memchr::memmem::Finder;
 use serde_json::Value as Json;
 
 use super::{check_expansion, parse_json, without_bom, DecodedPayload, PayloadError, SenmlReading, ValueBudget};
@@ -12,6 +15,8 @@ use crate::time::Timestamp;
 const TOPICS: [&str; 3] = ["v1/devices/me/telemetry", "v2/t", "v2/t/j"];
 pub(super) const VALUES: &str = "values";
 
+static VALUES_KEY: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new(b"\"values\""));
+
 /// A flat object on the same topics is plain JSON, unless its keys have no quotes.
 pub(super) fn is_thingsboard(message: &TelemetryMessage) -> bool {
     let is_topic = |(name, topic): &(String, String)| name == super::TOPIC_PROPERTY && TOPICS.contains(&topic.as_str());
@@ -19,8 +24,7 @@ pub(super) fn is_thingsboard(message: &TelemetryMessage) -> bool {
         && match without_bom(&message.body).trim_ascii_start() {
             [b'[', ..] => true,
             [b'{', rest @ ..] => {
-                rest.trim_ascii_start().first().is_some_and(is_key_byte)
-                    || rest.windows(8).any(|text| text == b"\"values\"")
+                rest.trim_ascii_start().first().is_some_and(is_key_byte) || VALUES_KEY.find(rest).is_some()
             }
             _ => false,
         }

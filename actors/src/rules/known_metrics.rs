@@ -11,11 +11,14 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::context::EvalContext;
 use super::{Rule, RuleTrigger};
+use crate::device::TelemetryMessage;
 use crate::edge::ReadingPosition;
 use crate::expr::{lookup, ExprSubject, ExprValue, FieldPath, NotLoaded};
+use crate::payload::sparkplug::{self, BirthTable};
 use crate::payload::SenmlReading;
 use crate::sums::RunningStats;
 use crate::time::Timestamp;
+use crate::wire::codec::FieldReader;
 
 /// Further metrics of a device stay unknown.
 const KNOWN_BYTES_MAX: usize = 1 << 20;
@@ -23,6 +26,8 @@ const KNOWN_BYTES_MAX: usize = 1 << 20;
 const METRIC_BYTES: usize = 80;
 /// A value with longer JSON is kept as NULL.
 const VALUE_BYTES_MAX: usize = 256;
+/// The initial capacity of a reading.
+const USUAL_VALUES: usize = 16;
 
 /// The values since the latest birth. It has all metrics, because a later rule may name one that never changes.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -43,7 +48,7 @@ pub struct MetricReport {
 }
 
 /// Every replica decodes these for each message, so they are lists and not maps.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 struct ReportedReading {
     at: Timestamp,
     values: Vec<(u64, StoredMetricValue)>,
@@ -202,6 +207,50 @@ impl MetricReport {
         }
     }
 
+    /// The report of a data message, without decoding it to JSON. `None` if it must be decoded.
+    pub(crate) fn of_scalars(
+        message: &TelemetryMessage,
+        birth: &BirthTable,
+        position: Option<ReadingPosition>,
+        now: Timestamp,
+    ) -> Option<Self> {
+        let mut readings = Vec::<ReportedReading>::new();
+        sparkplug::visit_scalars(message, birth, |time, name, value| {
+            let at = time.unwrap_or(now);
+            let value = (xxh3_64_with_seed(name.as_bytes(), 0), StoredMetricValue::of(&value));
+            match readings.last_mut().filter(|last| last.at == at) {
+                Some(last) => last.values.push(value),
+                None => {
+                    let mut values = Vec::with_capacity(USUAL_VALUES);
+                    values.push(value);
+                    readings.push(ReportedReading { at, values });
+                }
+            }
+        })?;
+        Some(Self {
+            is_birth: false,
+            position,
+            readings,
+        })
+    }
+
+    /// Decodes a stored report into the allocations of this one. On `None`, the report may be partially overwritten, and
+    /// the caller must use the generic decoder.
+    pub fn read_in_place(&mut self, fields: &mut FieldReader<'_>) -> Option<()> {
+        self.is_birth = fields.flag()?;
+        self.position = fields.optional(|_| None)?;
+        let count = fields.number::<usize>().filter(|count| *count <= fields.0.len())?;
+        self.readings.resize_with(count, ReportedReading::default);
+        for ReportedReading { at, values } in &mut self.readings {
+            *at = Timestamp(fields.number()?);
+            values.clear();
+            for _ in 0..fields.number::<usize>()? {
+                values.push((fields.number()?, StoredMetricValue::read(fields)?));
+            }
+        }
+        Some(())
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         !self.is_birth && self.readings.is_empty()
     }
@@ -278,6 +327,19 @@ impl StoredMetricValue {
         }
         let text = Some(value.to_string()).filter(|text| text.len() <= VALUE_BYTES_MAX);
         Self::Json(text.as_deref().unwrap_or("null").into())
+    }
+
+    fn read(fields: &mut FieldReader<'_>) -> Option<Self> {
+        Some(match fields.number::<u32>()? {
+            0 => Self::Float(f64::from_le_bytes(*fields.0.split_off(..8)?.first_chunk()?)),
+            1 => Self::Json(fields.text()?.into()),
+            2 => {
+                let zigzag: u64 = fields.number()?;
+                Self::Integer((zigzag >> 1).cast_signed() ^ -(zigzag & 1).cast_signed())
+            }
+            3 => Self::Boolean(fields.flag()?),
+            _ => return None,
+        })
     }
 
     fn bytes(&self) -> usize {

@@ -14,6 +14,7 @@ use crate::edge::ReadingPosition;
 use crate::event_time::{TimeError, TimeSource};
 use crate::expr::{Expr, ExprNumber, ExprValue, FieldPath, ParsedBody, COMPONENT, CONFORMS};
 use crate::id::DeviceId;
+use crate::payload::sparkplug::BirthTable;
 use crate::payload::{component_of, lookup_in_component, PayloadFormat, PayloadItem, SenmlReading};
 use crate::time::Timestamp;
 
@@ -89,6 +90,18 @@ impl<'a> TelemetryInput<'a> {
         let history = MetricHistory::new(known, (&report, readings), &rules.field_paths, self.stored_at);
         self.history = Some(Rc::new(history));
         (!report.is_empty()).then_some(report)
+    }
+
+    /// What [`Self::track_metrics`] returns for a data message, at a lower cost, but without completing the readings.
+    /// `None` if the message must be decoded.
+    pub fn report_scalars(&self, birth: &BirthTable, position: Option<ReadingPosition>) -> Option<MetricReport> {
+        let message = &self.recorded.telemetry;
+        match (self.format, message.stream.as_str()) {
+            (PayloadFormat::Sparkplug, "NDATA" | "DDATA") => {
+                MetricReport::of_scalars(message, birth, position, self.stored_at).filter(|it| !it.is_empty())
+            }
+            _ => None,
+        }
     }
 
     /// Whether the rule knows some of its metrics, and this reading reports only others.

@@ -3,7 +3,7 @@
 //! Most items contain a single telemetry message. A hand-written decoder reads those into the previous item's
 //! allocations, which is much faster than decoding from scratch. The result must equal that of [`super::batch::items`].
 
-use actors::device::{Event, TelemetryMessage, TelemetryRecorded};
+use actors::device::{Event, ProfileEvent, TelemetryMessage, TelemetryRecorded};
 use actors::id::{DeviceId, DeviceKey, TenantId};
 use actors::time::Timestamp;
 use actors::wire::codec::{self, CodecError, FieldReader};
@@ -13,6 +13,9 @@ use super::batch::ShardBatchItem;
 /// The variant index of [`Event::TelemetryRecorded`].
 const TELEMETRY_RECORDED: u32 = 9;
 const DETECTORS_UPDATED: u32 = 40;
+const PROFILE: u32 = 44;
+/// The variant index of [`ProfileEvent::MetricsReported`].
+const METRICS_REPORTED: u32 = 4;
 
 pub struct BatchReader<'a> {
     rest: &'a [u8],
@@ -47,9 +50,8 @@ impl<'a> BatchReader<'a> {
     }
 }
 
-/// Decodes in place if both the old and the new item are a telemetry message, followed by the same number of
-/// detector updates. On `None`, `item` may be partially
-/// overwritten.
+/// Decodes in place if both the old and the new item are a telemetry message, followed by the same kinds of
+/// detector updates and metric reports. On `None`, `item` may be partially overwritten.
 fn decode_in_place(item: &mut ShardBatchItem, fields: &mut FieldReader<'_>) -> Option<()> {
     let ShardBatchItem {
         key,
@@ -81,9 +83,17 @@ fn decode_in_place(item: &mut ShardBatchItem, fields: &mut FieldReader<'_>) -> O
     *packet = fields.optional(|fields| Some((fields.number()?, fields.number()?)))?;
     (*message_ids_max, *packet_ids_max) = (fields.number()?, fields.number()?);
     read_telemetry(telemetry, fields)?;
-    updates
-        .iter_mut()
-        .try_for_each(|update| read_detector_update(update, fields))
+    updates.iter_mut().try_for_each(|update| match update {
+        Event::Profile(event) => read_metric_report(event, fields),
+        _ => read_detector_update(update, fields),
+    })
+}
+
+fn read_metric_report(event: &mut ProfileEvent, fields: &mut FieldReader<'_>) -> Option<()> {
+    match (event, fields.number()?, fields.number()?) {
+        (ProfileEvent::MetricsReported(report), PROFILE, METRICS_REPORTED) => report.read_in_place(fields),
+        _ => None,
+    }
 }
 
 fn read_detector_update(event: &mut Event, fields: &mut FieldReader<'_>) -> Option<()> {
@@ -112,31 +122,41 @@ fn read_telemetry(telemetry: &mut TelemetryMessage, fields: &mut FieldReader<'_>
         message_id,
         body,
     } = telemetry;
-    fields.text()?.clone_into(stream);
-    replace(content_type, fields.optional(FieldReader::text)?);
+    read_text(stream, fields)?;
+    read_optional_text(content_type, fields)?;
     let count = fields.number()?;
     properties.truncate(count);
     for index in 0..count {
-        let (name, value) = (fields.text()?, fields.text()?);
-        match properties.get_mut(index) {
-            Some(property) => {
-                name.clone_into(&mut property.0);
-                value.clone_into(&mut property.1);
-            }
-            None => properties.push((name.to_owned(), value.to_owned())),
+        if index == properties.len() {
+            properties.push(Default::default());
         }
+        let (name, value) = &mut properties[index];
+        read_text(name, fields)?;
+        read_text(value, fields)?;
     }
     *device_time = fields.optional(FieldReader::number)?.map(Timestamp);
-    replace(message_id, fields.optional(FieldReader::text)?);
+    read_optional_text(message_id, fields)?;
     fields.bytes()?.clone_into(body);
     Some(())
 }
 
-fn replace(target: &mut Option<String>, text: Option<&str>) {
-    match text {
-        Some(text) => text.clone_into(target.get_or_insert_default()),
-        None => *target = None,
+/// Streams, topics and property names usually repeat, and then need neither validation nor a copy.
+#[inline]
+fn read_text(target: &mut String, fields: &mut FieldReader<'_>) -> Option<()> {
+    match fields.bytes()? {
+        [] => target.clear(),
+        same if same == target.as_bytes() => {}
+        other => str::from_utf8(other).ok()?.clone_into(target),
     }
+    Some(())
+}
+
+fn read_optional_text(target: &mut Option<String>, fields: &mut FieldReader<'_>) -> Option<()> {
+    if fields.flag()? {
+        return read_text(target.get_or_insert_default(), fields);
+    }
+    *target = None;
+    Some(())
 }
 
 #[cfg(test)]
@@ -200,7 +220,30 @@ mod tests {
         let event = prop_oneof![message(), Just(Event::DeviceDeleted)];
         let detected = (message(), "[ab]", any::<Option<i32>>())
             .prop_map(|(message, rule, value)| vec![message, detector_update(rule, value.map(f64::from))]);
-        item(prop_oneof![3 => vec(message(), 1), 2 => detected, 1 => vec(event, 0..3)])
+        item(prop_oneof![3 => vec(message(), 1), 2 => detected, 3 => sparkplug_events(), 1 => vec(event, 0..3)])
+    }
+
+    fn sparkplug_events() -> impl Strategy<Value = Vec<Event>> {
+        /// Has the encoding of the private type in a report.
+        #[derive(Debug, serde::Serialize)]
+        enum MetricValue {
+            Float(f64),
+            Json(String),
+            Integer(i64),
+            Boolean(bool),
+        }
+        let value = prop_oneof![
+            any::<i32>().prop_map(|it| MetricValue::Float(it.into())),
+            "[aä]{0,4}".prop_map(MetricValue::Json),
+            (any::<i64>(), 0..64).prop_map(|(it, shift)| MetricValue::Integer(it >> shift)),
+            any::<bool>().prop_map(MetricValue::Boolean),
+        ];
+        let readings = vec((number(), vec((number(), value), 0..3)), 0..3);
+        (message(), any::<bool>(), readings).prop_map(|(message, is_birth, readings)| {
+            let bytes = codec::encode(&(is_birth, None::<()>, readings));
+            let (report, _) = codec::decode_prefix(&bytes).unwrap();
+            vec![message, ProfileEvent::MetricsReported(report).into()]
+        })
     }
 
     fn detector_update(rule: String, value: Option<f64>) -> Event {
@@ -248,6 +291,14 @@ mod tests {
             prop_assert_eq!((previous, fields.0), (next, &[][..]));
         }
 
+        #[test]
+        fn metric_report_decodes_in_place(mut previous in item(sparkplug_events()), next in item(sparkplug_events())) {
+            let bytes = codec::encode(&next);
+            let mut fields = FieldReader(&bytes);
+            prop_assert_eq!(decode_in_place(&mut previous, &mut fields), Some(()));
+            prop_assert_eq!((previous, fields.0), (next, &[][..]));
+        }
+
         /// Replicas of other versions use the generic decoder for every item.
         #[test]
         fn reader_matches_generic_decoder(
@@ -262,7 +313,8 @@ mod tests {
             bytes.truncate(bytes.len().saturating_sub(missing));
             let mut reader = BatchReader::new(&bytes);
             let read: Vec<_> = std::iter::from_fn(|| Some(reader.read()?.map(|(item, _)| item.clone()))).collect();
-            prop_assert_eq!(read, batch::items(&bytes).collect::<Vec<_>>());
+            // As text, because a changed byte can produce NaN.
+            prop_assert_eq!(format!("{read:?}"), format!("{:?}", batch::items(&bytes).collect::<Vec<_>>()));
         }
     }
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use actors::device::TwinSection;
 use actors::expr::{lookup, Expr, ExprDialect, ExprSubject, ExprValue, FieldPath, NameRoot, NotLoaded, TwinProjection};
+use memchr::memmem::Finder;
 use serde_json::value::RawValue;
 use serde_json::Value as Json;
 
@@ -22,7 +23,11 @@ pub struct Expression {
 
 /// The top-level members of a JSON object that an entry reads; `None` for all.
 #[derive(Debug, Default)]
-pub struct BodyProjection(Option<TwinProjection>);
+pub struct BodyProjection {
+    members: Option<TwinProjection>,
+    /// Find the members' names in quotes.
+    keys: Vec<Finder<'static>>,
+}
 
 /// A publish that matches one of an entry's topics.
 pub struct MatchedPublish<'a> {
@@ -103,7 +108,20 @@ impl BodyProjection {
             })
         };
         let members: Option<Vec<_>> = names.iter().filter_map(FieldPath::body_path).map(member).collect();
-        Self(members.map(|members| TwinProjection::from_names(None, &members)))
+        let keys = members
+            .iter()
+            .flatten()
+            .map(|member| format!("\"{}\"", member.steps[0]));
+        Self {
+            keys: keys.map(|key| Finder::new(&key).into_owned()).collect(),
+            members: members.map(|members| TwinProjection::from_names(None, &members)),
+        }
+    }
+
+    /// `false` if the object certainly has none of the members. Searching costs much less than parsing.
+    fn may_be_in(&self, object: &[u8]) -> bool {
+        // A key may be written with escapes.
+        self.keys.iter().any(|key| key.find(object).is_some()) || memchr::memchr(b'\\', object).is_some()
     }
 }
 
@@ -117,7 +135,8 @@ impl<'a> MatchedPublish<'a> {
     }
 
     fn parse_body(&self) -> Json {
-        match (&self.projection.0, trimmed(self.payload)) {
+        match (&self.projection.members, trimmed(self.payload)) {
+            (Some(_), object @ [b'{', ..]) if !self.projection.may_be_in(object) => Json::Null,
             (Some(members), object @ [b'{', ..]) => members.read(TwinSection::Reported, object).unwrap_or_default(),
             _ => parse_payload(self.payload),
         }

@@ -107,6 +107,15 @@ impl TopicPattern {
         })
     }
 
+    /// `false` if the topic certainly does not match. The entries of a profile usually differ in their last level.
+    #[inline]
+    pub fn may_match(&self, topic: &str) -> bool {
+        match self.levels.last() {
+            Some(PatternLevel::Literal(last)) => topic.ends_with(last.as_str()),
+            _ => true,
+        }
+    }
+
     /// `known` is the value of the [ambiguous variable](Self::ambiguous_variable). Without it, the shortest one is used.
     pub fn captures<'t>(&self, topic: &'t str, known: Option<&str>) -> Option<TopicCaptures<'t>> {
         let mut captures = [""; VARIABLES_MAX];

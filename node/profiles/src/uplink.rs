@@ -154,7 +154,7 @@ impl Profile {
         bindings: &Bindings,
     ) -> Option<(usize, MatchedPublish<'a>)> {
         for (index, entry) in self.entries.iter().enumerate() {
-            for pattern in &entry.topics {
+            for pattern in entry.topics.iter().filter(|pattern| pattern.may_match(topic)) {
                 let ambiguous = pattern.ambiguous_variable();
                 let known = ambiguous.and_then(|name| bindings.get(name, BindingSource::Publish));
                 let mut captures = pattern.captures(topic, known);

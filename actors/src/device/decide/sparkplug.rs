@@ -15,7 +15,7 @@ impl DecisionContext<'_> {
     pub(super) fn resolve_sparkplug(&self, message: &mut TelemetryMessage, is_uploaded: bool) -> Option<Event> {
         if !is_sparkplug(message) {
             // The child's gateway device has another profile now.
-            let is_former_child = self.birth().is_some() && self.state.profile_name().is_none();
+            let is_former_child = self.state.birth().is_some() && self.state.profile_name().is_none();
             return is_former_child.then(|| ProfileEvent::BirthChanged(None).into());
         }
         let is_resolved = is_uploaded || message.properties.iter().any(|(name, _)| name == METRICS_PROPERTY);
@@ -26,14 +26,14 @@ impl DecisionContext<'_> {
                 // Upstream does not see the session of a child on an edge.
                 let may_store = has_profile || is_uploaded && self.policy.active_jobs.level >= Level::PROFILES;
                 let table = BirthTable::of(&payload().filter(|_| may_store)?);
-                let is_new = self.birth() != Some(&table);
+                let is_new = self.state.birth() != Some(&table);
                 return is_new.then(|| ProfileEvent::BirthChanged(Some(Arc::new(table))).into());
             }
             "NDATA" | "DDATA" if !is_resolved => {
-                let (properties, _) = self.birth()?.annotate(&payload()?);
+                let (properties, _) = self.state.birth()?.annotate(&payload()?);
                 message.properties.extend(properties);
             }
-            "NDEATH" if !is_uploaded && !self.birth()?.is_ended_by(payload().as_ref()) => {
+            "NDEATH" if !is_uploaded && !self.state.birth()?.is_ended_by(payload().as_ref()) => {
                 STALE_DEATH_STREAM.clone_into(&mut message.stream);
             }
             _ => {}
@@ -46,7 +46,7 @@ impl DecisionContext<'_> {
         &self,
         message: &CloudToDeviceMessage,
     ) -> Result<Option<CloudToDeviceMessage>, Refusal> {
-        let Some(birth) = self.birth() else {
+        let Some(birth) = self.state.birth() else {
             return Ok(None);
         };
         let name = message.properties.iter().find(|(name, _)| name == NAME_PROPERTY);
@@ -57,9 +57,5 @@ impl DecisionContext<'_> {
         typed.properties.retain(|(name, _)| name != METRICS_PROPERTY);
         typed.properties.extend(name.and_then(|name| birth.type_property(name)));
         Ok(Some(typed))
-    }
-
-    fn birth(&self) -> Option<&BirthTable> {
-        self.state.profile.as_ref()?.birth.as_deref()
     }
 }

@@ -106,7 +106,7 @@ impl BirthTable {
 
     /// Returns the properties that make `data` readable without its birth, and whether all its aliases are known.
     pub fn annotate(&self, data: &SparkplugPayload<'_>) -> (Vec<(String, String)>, bool) {
-        let mut positions = Vec::new();
+        let mut positions = Vec::with_capacity(data.metrics.len());
         let is_complete = self.collect(&data.metrics, "", &mut positions);
         positions.sort_unstable();
         positions.dedup();
@@ -152,9 +152,15 @@ impl BirthTable {
             Some(name) if prefix.is_empty() => (name, self.position(name)),
             Some(name) => (name, self.position(&format!("{prefix}{name}"))),
             None => {
-                let found = self.aliases.binary_search_by_key(&metric.alias?, |(alias, _)| *alias);
-                let position = self.aliases.get(found.ok()?)?.1;
-                (self.metrics.get(position)?.name.strip_prefix(prefix)?, Some(position))
+                let position = self.position_of_alias(metric.alias?)?;
+                let path = &*self.metrics.get(position)?.name;
+                // An empty string has a dangling pointer, on which glibc's AVX-512 memcmp takes over 100 ns.
+                let name = if prefix.is_empty() {
+                    path
+                } else {
+                    path.strip_prefix(prefix)?
+                };
+                (name, Some(position))
             }
         };
         let datatype = match (metric.datatype, position) {
@@ -170,6 +176,17 @@ impl BirthTable {
 
     pub(super) fn named(&self, name: &str) -> Option<&DeclaredMetric> {
         self.position(name).map(|position| &self.metrics[position])
+    }
+
+    fn position_of_alias(&self, alias: u64) -> Option<usize> {
+        // Most nodes number their metrics consecutively.
+        let offset = usize::try_from(alias.checked_sub(self.aliases.first()?.0)?).ok();
+        let guessed = offset.and_then(|at| self.aliases.get(at)).filter(|it| it.0 == alias);
+        let search = || {
+            self.aliases
+                .get(self.aliases.binary_search_by_key(&alias, |it| it.0).ok()?)
+        };
+        guessed.or_else(search).map(|it| it.1)
     }
 
     fn position(&self, name: &str) -> Option<usize> {

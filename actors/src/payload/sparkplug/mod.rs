@@ -19,6 +19,7 @@ pub use wire::SparkplugPayload;
 
 use super::{check_expansion, DecodedPayload, PayloadError, SenmlReading, ValueBudget};
 use crate::device::TelemetryMessage;
+use crate::time::Timestamp;
 use crate::wire::topic::PROPERTY_COUNT_MAX;
 use wire::{invalid, WireMetric, WireValue};
 
@@ -111,6 +112,37 @@ pub(super) fn decode(message: &TelemetryMessage) -> Result<DecodedPayload, Paylo
     body.extend(bodies.flatten());
     let body = Json::Object(body);
     Ok(DecodedPayload { body, readings })
+}
+
+/// Passes the current values of a data message to `on_value`, oldest first, as [`decode`] would read them. It builds no
+/// objects, and takes the names from `birth` instead of parsing the message's list.
+///
+/// Returns `None` if only [`decode`] can read the message: it has other values than scalars, or belongs to another birth.
+pub(crate) fn visit_scalars(
+    message: &TelemetryMessage,
+    birth: &BirthTable,
+    mut on_value: impl FnMut(Option<Timestamp>, &str, Json),
+) -> Option<()> {
+    let mut payload = SparkplugPayload::parse(&message.body).ok()?;
+    if !payload.metrics.iter().all(|metric| metric.value.is_scalar()) {
+        return None;
+    }
+    check_expansion(message, payload.metrics.len()).ok()?;
+    let lists = message.properties.iter().filter(|(name, _)| name == METRICS_PROPERTY);
+    if !lists.eq(&birth.annotate(&payload).0) {
+        return None;
+    }
+    let time_of = |metric: &WireMetric<'_>| metric.time.or(payload.time);
+    payload.metrics.retain(|metric| !metric.is_historical);
+    payload
+        .metrics
+        .sort_by_key(|metric| time_of(metric).map_or(u64::MAX, |time| time.0));
+    for metric in &payload.metrics {
+        if let Some((name, value)) = named_value(metric, "", birth, &mut ValueBudget::default()).ok()? {
+            on_value(time_of(metric), name, value);
+        }
+    }
+    Some(())
 }
 
 /// `None` for an unknown alias.

@@ -1,5 +1,8 @@
 //! Tests of Sparkplug B payloads. `BIRTH` and `DATA` were encoded with Google's Protobuf library and Eclipse Tahu's schema.
 
+use std::collections::BTreeMap;
+
+use proptest::collection::vec;
 use proptest::prelude::*;
 use serde_json::{json, Value as Json};
 
@@ -236,8 +239,43 @@ fn only_control_metrics_need_no_declaration() {
         .contains("no metric \"Valve\""));
 }
 
+/// Births in which names and aliases collide.
+fn declarations() -> impl Strategy<Value = BirthTable> {
+    vec(("[abc]", 0..5u64, 1..9u8, Just(0)), 0..4).prop_map(|metrics| table(&payload(metrics)))
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { rng_seed: proptest::test_runner::RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+    #[test]
+    fn scalars_are_visited_as_they_are_decoded(
+        births in [declarations(), declarations()],
+        metrics in vec((0..4usize, 0..5u64, 0..3u64, any::<bool>(), any::<u32>()), 0..8),
+    ) {
+        let mut body = Vec::new();
+        for (name, alias, time, is_historical, value) in metrics {
+            let mut metric = Vec::new();
+            put_bytes(1, ["", "", "a", "z"][name].as_bytes(), &mut metric);
+            put_varint(2, alias, &mut metric);
+            put_varint(3, if time == 0 { 0 } else { AT.0 + time }, &mut metric);
+            put_varint(5, is_historical.into(), &mut metric);
+            put_varint(10, value.into(), &mut metric);
+            put_bytes(2, &metric, &mut body);
+        }
+        let message = stored(&births[0], &body).0;
+        let mut expected = BTreeMap::new();
+        for reading in decode(&message).unwrap_or_default().readings.iter().filter(|it| !it.is_historical) {
+            let values = reading.body.as_object().unwrap().clone();
+            expected.extend(values.into_iter().map(|(name, value)| (name, (reading.time, value))));
+        }
+        for (index, birth) in births.iter().enumerate() {
+            let mut found = BTreeMap::new();
+            match visit_scalars(&message, birth, |time, name, value| _ = found.insert(name.to_owned(), (time, value))) {
+                Some(()) => prop_assert_eq!(&found, &expected),
+                None => prop_assert_eq!(index, 1, "only another birth needs the decoder"),
+            }
+        }
+    }
 
     #[test]
     fn fuzzed_sparkplug(birth in mutated(hex(BIRTH)), data in mutated(hex(DATA)), value in mutated(b"[-1,2.5]".to_vec())) {

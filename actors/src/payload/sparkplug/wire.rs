@@ -8,6 +8,9 @@ use crate::time::Timestamp;
 
 /// Names repeat in readings and in the rows of a data set, so their length is limited.
 pub(super) const NAME_BYTES_MAX: usize = 512;
+/// An alias and a number. It estimates the number of metrics, so that their list is allocated once.
+const USUAL_METRIC_BYTES: usize = 9;
+const METRICS_RESERVED_MAX: usize = 64;
 /// Marks an envelope whose body is the real payload.
 const COMPRESSED_UUID: &[u8] = b"SPBV1.0_COMPRESSED";
 
@@ -66,14 +69,26 @@ enum WireField<'a> {
     Bytes(&'a [u8]),
 }
 
+impl WireValue<'_> {
+    pub fn is_scalar(&self) -> bool {
+        !matches!(
+            self,
+            Self::Bytes(_) | Self::DataSet(_) | Self::Template(_) | Self::TemplateDefinition
+        )
+    }
+}
+
 impl<'a> SparkplugPayload<'a> {
     pub fn parse(mut bytes: &'a [u8]) -> Result<Self> {
         let (mut payload, mut budget) = (Self::default(), ValueBudget::default());
         let mut is_recognized = bytes.is_empty();
+        payload
+            .metrics
+            .reserve(METRICS_RESERVED_MAX.min(bytes.len() / USUAL_METRIC_BYTES));
         while let Some(field) = next_field(&mut bytes)? {
             match field {
                 (1, WireField::Varint(ms)) => payload.time = time(ms),
-                (2, WireField::Bytes(bytes)) => payload.metrics.push(metric(bytes, &mut budget, 1)?),
+                (2, WireField::Bytes(bytes)) => push_metric(&mut payload.metrics, bytes, &mut budget, 1)?,
                 (3, WireField::Varint(seq)) => payload.seq = Some(seq),
                 (4, WireField::Bytes(uuid)) if uuid == COMPRESSED_UUID => {
                     return Err(invalid("the payload is compressed; turn off compression on the node"));
@@ -104,9 +119,18 @@ pub(super) fn invalid(reason: impl std::fmt::Display) -> PayloadError {
     PayloadError(format!("invalid Sparkplug B: {reason}"))
 }
 
-fn metric<'a>(mut bytes: &'a [u8], budget: &mut ValueBudget, depth: usize) -> Result<WireMetric<'a>> {
+/// Fills the metric in its place, because moving it would cost as much as reading it.
+fn push_metric<'a>(
+    metrics: &mut Vec<WireMetric<'a>>,
+    mut bytes: &'a [u8],
+    budget: &mut ValueBudget,
+    depth: usize,
+) -> Result<()> {
     budget.spend(1, depth)?;
-    let (mut metric, mut is_null) = (WireMetric::default(), false);
+    let index = metrics.len();
+    metrics.push(WireMetric::default());
+    let metric = &mut metrics[index];
+    let mut is_null = false;
     while let Some(field) = next_field(&mut bytes)? {
         match field {
             (1, WireField::Bytes(bytes)) => metric.name = Some(name(bytes)?).filter(|name| !name.is_empty()),
@@ -126,14 +150,14 @@ fn metric<'a>(mut bytes: &'a [u8], budget: &mut ValueBudget, depth: usize) -> Re
     if is_null {
         metric.value = WireValue::Null;
     }
-    Ok(metric)
+    Ok(())
 }
 
 fn template<'a>(mut bytes: &'a [u8], budget: &mut ValueBudget, depth: usize) -> Result<WireValue<'a>> {
     let (mut parameters, mut members, mut is_definition) = (Vec::new(), Vec::new(), false);
     while let Some(field) = next_field(&mut bytes)? {
         match field {
-            (2, WireField::Bytes(bytes)) => members.push(metric(bytes, budget, depth)?),
+            (2, WireField::Bytes(bytes)) => push_metric(&mut members, bytes, budget, depth)?,
             (3, WireField::Bytes(bytes)) => {
                 budget.spend(1, depth)?;
                 parameters.push(parameter(bytes)?);
@@ -201,6 +225,7 @@ fn row<'a>(mut bytes: &'a [u8], budget: &mut ValueBudget, depth: usize) -> Resul
 }
 
 /// Metrics, parameters and cells have the same six value fields, in the same order.
+#[inline(always)]
 fn scalar(position: u32, field: WireField<'_>) -> Result<WireValue<'_>> {
     Ok(match (position, field) {
         (0, WireField::Varint(number)) => WireValue::Int(number as u32),
@@ -229,10 +254,12 @@ fn datatype(code: u64) -> u8 {
     u8::try_from(code).unwrap_or(u8::MAX)
 }
 
+#[cold]
 fn malformed<E>(_: E) -> PayloadError {
     invalid("the payload is not Protobuf, or ends in the middle of a field")
 }
 
+#[inline(always)]
 fn next_field<'a>(rest: &mut &'a [u8]) -> Result<Option<(u32, WireField<'a>)>> {
     if rest.is_empty() {
         return Ok(None);

@@ -257,7 +257,9 @@ impl<'a> RuleEvaluator<'a> {
             }
             if let (Some((_, RuleInput::Telemetry(input))), Some(known)) = (&mut input, self.state.known_metrics()) {
                 let position = self.position_of(input.recorded.seq);
-                if let Some(report) = input.track_metrics(known, self.rules, position) {
+                let birth = self.state.birth().filter(|_| self.rules.all.is_empty());
+                let report = birth.and_then(|birth| input.report_scalars(birth, position));
+                if let Some(report) = report.or_else(|| input.track_metrics(known, self.rules, position)) {
                     self.push(ProfileEvent::MetricsReported(report).into());
                 }
             }

@@ -41,6 +41,7 @@ proptest! {
         if let Ok(pattern) = TopicPattern::filter(&text) {
             let captures = pattern.captures(&topic, None);
             prop_assert_eq!(captures.is_some(), reference_match(&levels, &Vec::from_iter(topic.split('/'))));
+            prop_assert!(captures.is_none() || pattern.may_match(&topic));
             if let Some(captures) = captures.filter(|_| !text.contains(['+', '#'])) {
                 prop_assert_eq!(pattern.fill(|name| pattern.value(&captures, name)), Ok(topic.clone()));
             }

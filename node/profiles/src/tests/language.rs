@@ -110,6 +110,8 @@ fn expressions_read_the_payload_and_the_topic() {
         ),
         ("up/a", r#"{"at":"2026-11-18T11:06:40"}"#, "a: telemetry problem=time"),
         ("up/a", "{", "a: telemetry"),
+        ("up/a", r#"{"\u0061t":1795000000}"#, "a: telemetry at=1795000000000"),
+        ("up/a", r#"{"other":{"at":1795000000}}"#, "a: telemetry"),
         ("done/3/404", "gone", r#"response 3 404 "gone""#),
     ]);
     assert_eq!(session.call("mode", r#""eco""#), "call/mode/7 mode=eco");
