@@ -29,10 +29,10 @@ export CARGO ?= cargo
 export BUILD_MALLOC_CONF ?= thp:always,metadata_thp:always
 BUILD := MALLOC_CONF=$(BUILD_MALLOC_CONF) $(CARGO) build
 FLAGS := --release --locked
-# holdfast-worker is a separate Cargo workspace (docs/adr/0092).
+# holdfast-worker is a separate Cargo workspace (docs/internals/adr/0092).
 WORKER := --manifest-path node/worker/Cargo.toml
 WORKER_TARGET_DIR := $(CARGO_TARGET_DIR)-worker
-# Profile-guided optimization is on if there is a profile for this compiler (docs/deploy.md).
+# Profile-guided optimization is on if there is a profile for this compiler (docs/start/install.md).
 RUST_TOOLCHAIN := $(shell rustc -vV 2>/dev/null | awk '/^host:/ { host = $$2 } /^release:/ { print $$2 "-" host }')
 PGO_RECORDING := deploy/pgo/$(RUST_TOOLCHAIN).profdata.gz
 PGO_INPUTS := deploy/pgo/$(RUST_TOOLCHAIN).inputs

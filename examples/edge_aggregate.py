@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""An edge module that filters and aggregates telemetry (docs/edge-modules.md). It needs only Python 3.9.
+"""An edge module that filters and aggregates telemetry (docs/operate/edge-modules.md). It needs only Python 3.9.
 
 It reads one numeric field from a stream, ignores implausible values, and sends one summary per device and window to the
 stream `summary`. After a restart it reads the open window again; an idempotency key stores each summary once.

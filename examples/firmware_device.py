@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Reference device for the firmware protocol (docs/firmware-protocol.md). Needs paho-mqtt 2.
+"""Reference device for the firmware protocol (docs/devices/firmware-updates.md). Needs paho-mqtt 2.
 
 A directory stands in for flash memory: `staged.bin` is the downloaded image, `firmware.bin` the running one, and
 `state.json` what a boot loader would keep. A new MQTT connection stands in for the reboot.

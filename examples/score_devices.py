@@ -1,6 +1,6 @@
 """Fits a robust covariance model to archived telemetry, and prints a risk score for each device as CSV.
 
-Usage: score_devices.py COLUMN... with HOLDFAST_URL and HOLDFAST_TOKEN set. See docs/anomalies.md.
+Usage: score_devices.py COLUMN... with HOLDFAST_URL and HOLDFAST_TOKEN set. See docs/data/anomalies.md.
 """
 
 import csv

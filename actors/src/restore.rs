@@ -1,6 +1,6 @@
 //! The state of a cluster that was restored from a backup: whether it is paused, and which time was an outage.
 //!
-//! Timers of rules and jobs use it so that they do not count the outage against devices (`docs/adr/0069`).
+//! Timers of rules and jobs use it so that they do not count the outage against devices (`docs/internals/adr/0069`).
 
 use serde::{Deserialize, Serialize};
 

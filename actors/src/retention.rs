@@ -1,4 +1,4 @@
-//! How long a node keeps data, and whether it may delete any at the moment (`docs/adr/0116`).
+//! How long a node keeps data, and whether it may delete any at the moment (`docs/internals/adr/0116`).
 
 use std::collections::BTreeMap;
 use std::time::Duration;

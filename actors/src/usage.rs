@@ -1,5 +1,5 @@
 //! The recent usage of one device. Shards count it when they apply events, and store it after the device's core row
-//! (`docs/adr/0104`), so the order of fields is part of the storage format.
+//! (`docs/internals/adr/0104`), so the order of fields is part of the storage format.
 
 use serde::{Deserialize, Serialize};
 

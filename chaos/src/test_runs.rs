@@ -1,4 +1,4 @@
-//! The test runs of drills and faults, and the search for those whose controller is gone (`docs/adr/0121`).
+//! The test runs of drills and faults, and the search for those whose controller is gone (`docs/internals/adr/0121`).
 
 use std::path::Path;
 use std::time::{Duration, Instant};

@@ -289,7 +289,7 @@ pub struct ClusterStatus {
     pub moving: Option<ReplicaMoveProgress>,
     /// The id that the next node will get.
     pub next_node: NodeId,
-    /// The active feature level; see `docs/upgrade.md`.
+    /// The active feature level; see `docs/operate/upgrade.md`.
     #[serde(default)]
     pub level: Level,
     /// Ids and times of join tokens, without the secrets.

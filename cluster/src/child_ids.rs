@@ -1,4 +1,4 @@
-//! The ids of the children that a gateway device registers (`docs/adr/0155`).
+//! The ids of the children that a gateway device registers (`docs/internals/adr/0155`).
 //!
 //! A name is unique only within its gateway. The child's id is the name if that is free, and otherwise the qualified id
 //! `GATEWAY.NAME`. A name that looks like a qualified id is always qualified, so an id and its gateway determine the

@@ -85,7 +85,7 @@ pub struct ClusterConfig {
     pub edge: Option<Arc<crate::edge_admission::EdgeAdmission>>,
 }
 
-/// The longest time that a deferrable command waits for others to share its commit (`docs/adr/0113`).
+/// The longest time that a deferrable command waits for others to share its commit (`docs/internals/adr/0113`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BatchingDelay(pub Duration);
 

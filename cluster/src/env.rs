@@ -1,5 +1,5 @@
 //! The interface through which a node obtains threads, sockets and disks. Production uses [`SystemEnv`]; the simulation
-//! passes its own implementation and runs the same code on it (`docs/adr/0086`).
+//! passes its own implementation and runs the same code on it (`docs/internals/adr/0086`).
 
 use std::io;
 use std::path::Path;

@@ -1,4 +1,4 @@
-//! How current this node's copy of the catalog is, and what the node may do with it (`docs/adr/0070`).
+//! How current this node's copy of the catalog is, and what the node may do with it (`docs/internals/adr/0070`).
 //!
 //! Holds the state only. `node/catching_up.rs` maintains it; shards, jobs and token checks read it.
 

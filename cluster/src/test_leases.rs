@@ -1,5 +1,5 @@
-//! The lease timers of test runs (`docs/adr/0121`). They exist only in the memory of the catalog's leader, where
-//! `node/test-runs` advances them.
+//! The lease timers of test runs (`docs/internals/adr/0121`). They exist only in the memory of the catalog's leader,
+//! where `node/test-runs` advances them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};

@@ -1,4 +1,4 @@
-//! Whether this node may accept writes for a replicated tenant (`docs/adr/0096`).
+//! Whether this node may accept writes for a replicated tenant (`docs/internals/adr/0096`).
 //!
 //! Holds the state only. The policy installer supplies the catalog's view, and the stamp service the leases. Roles are
 //! also enforced when a log entry is applied; only leases depend on this node.

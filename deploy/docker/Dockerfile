@@ -4,7 +4,7 @@
 #   docker build -f deploy/docker/Dockerfile -t holdfast:0.2.0 .
 #   docker run --rm --network host -v holdfast:/var/lib/holdfast -v ./node-1:/etc/holdfast:ro holdfast:0.2.0
 #
-# `make soak` builds and runs the image with Podman. See docs/deploy.md.
+# `make soak` builds and runs the image with Podman. See docs/start/install.md.
 #
 # To use published ports instead of the host network, listen on 0.0.0.0 and set listen.remote. Peers connect to the
 # address in cluster.members, which can be a container name.

@@ -4,7 +4,7 @@ set -euo pipefail
 cat <<'EOF'
 # Three Holdfast nodes on Kubernetes: one StatefulSet, one node per pod and zone.
 #
-# Create the Secrets holdfast and holdfast-peers as docs/kubernetes.md describes, then:
+# Create the Secrets holdfast and holdfast-peers as docs/operate/kubernetes.md describes, then:
 #
 #   kubectl -n holdfast apply -f deploy/kubernetes/
 #

@@ -1,6 +1,6 @@
 # Three Holdfast nodes on Kubernetes: one StatefulSet, one node per pod and zone.
 #
-# Create the Secrets holdfast and holdfast-peers as docs/kubernetes.md describes, then:
+# Create the Secrets holdfast and holdfast-peers as docs/operate/kubernetes.md describes, then:
 #
 #   kubectl -n holdfast apply -f deploy/kubernetes/
 #
@@ -173,7 +173,7 @@ spec:
           labelSelector:
             matchLabels: { app.kubernetes.io/name: holdfast }
       initContainers:
-        # Restores an empty volume while the ConfigMap holdfast-restore exists (docs/backup.md).
+        # Restores an empty volume while the ConfigMap holdfast-restore exists (docs/operate/backup.md).
         #
         # Keep this init container even if you never restore. While a postStart hook runs, the kubelet publishes the
         # pod's address only if one of its containers has already exited (kubernetes/kubernetes#85966). The hook
@@ -243,7 +243,7 @@ spec:
           args:
             - |
               export HOLDFAST_NODE_ID=$((${POD_NAME##*-} + 1))
-              # Without the zone label (docs/kubernetes.md), each pod is a separate zone.
+              # Without the zone label (docs/operate/kubernetes.md), each pod is a separate zone.
               export HOLDFAST_NODE_ZONE=${POD_ZONE:-zone-$HOLDFAST_NODE_ID}
               export HOLDFAST_CLUSTER_ADVERTISED_HOST=$POD_NAME.holdfast-peers
               # Once the ConfigMap has this key, pods with empty volumes never create a new cluster.
@@ -261,8 +261,8 @@ spec:
             # Used by the lifecycle hooks. The node itself reads the token file.
             - name: HOLDFAST_TOKEN
               valueFrom: { secretKeyRef: { name: holdfast, key: operator-token } }
-          # The backup's location and keys, as HOLDFAST_BACKUP_* variables (docs/backup.md).
-          # Likewise the archive's, as HOLDFAST_ARCHIVE_* variables (docs/archive.md).
+          # The backup's location and keys, as HOLDFAST_BACKUP_* variables (docs/operate/backup.md).
+          # Likewise the archive's, as HOLDFAST_ARCHIVE_* variables (docs/data/archive.md).
           envFrom:
             - secretRef: { name: holdfast-backup, optional: true }
             - secretRef: { name: holdfast-archive, optional: true }

@@ -1,6 +1,6 @@
 //! Entry point of the `holdfast` binary; the implementation is in the library.
 
-/// Batches allocate and free megabytes many times a second; see docs/load-testing.md.
+/// Batches allocate and free megabytes many times a second; see docs/testing/benchmarks.md.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 

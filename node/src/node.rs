@@ -68,7 +68,7 @@ pub fn to_cli_error(error: ServeError) -> CliError {
         ),
         ServeError::PeerCertificate(_) => (
             Exit::BadInput,
-            "issue and install a certificate for this node id, then start the node again (docs/repair.md)",
+            "issue and install a certificate for this node id, then start the node again (docs/operate/repair.md)",
         ),
         ServeError::BootstrapFileNotRemovable { .. } => (
             Exit::BadInput,

@@ -1,4 +1,4 @@
-"""Builds both images with Podman on a base from debootstrap, and runs a production node as docs/deploy.md describes.
+"""Builds both images with Podman on a debootstrap base, and runs a production node as docs/start/install.md describes.
 
 Usage: container_image.py HOLDFAST KUBECTL     (as root, with access to Debian's packages)
 """
@@ -27,7 +27,7 @@ STORAGE = '[storage]\ndriver = "overlay"\ngraphroot = "{directory}/storage"\nrun
 
 
 def follow(heading: str) -> None:
-    for command in documented("deploy.md", heading):
+    for command in documented("start/install.md", heading):
         # The node needs only its own loopback interface.
         command = command.replace("--network host", "--network none --read-only --cap-drop all")
         command = command.replace("podman build", "podman build --network host --pull=never --build-arg BASE=base")

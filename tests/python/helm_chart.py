@@ -1,4 +1,4 @@
-"""Follows docs/kubernetes.md against a real API server, and runs the pods while a device publishes.
+"""Follows docs/operate/kubernetes.md against a real API server, and runs the pods while a device publishes.
 
 Usage: helm_chart.py HOLDFAST DEBIAN DIRECTORY KUBECONFIG SCENARIO
 """

@@ -15,7 +15,7 @@ from raw_clients import RawMqtt, dial, http_status, string, with_tls
 from secure_cluster import ROOT, append, config
 from stamp_cluster import Stamp, run_scenario
 
-GUIDE = (ROOT / "docs/load-balancers.md").read_text()
+GUIDE = (ROOT / "docs/operate/load-balancers.md").read_text()
 TCP_PROXY, HTTP_PROXY = "127.0.1.1", "127.0.2.1"
 FORGED = "X-Forwarded-For: 192.0.2.66"
 PLAIN = ["mqtt", "http", "ws", "amqp", "kafka", "postgres"]

@@ -1,4 +1,4 @@
-"""Follows docs/production.md on four Debian machines, each with its own systemd and sshd.
+"""Follows docs/operate/production.md on four Debian machines, each with its own systemd and sshd.
 
 Usage: production_guide.py HOLDFAST DEBIAN DIRECTORY
 """

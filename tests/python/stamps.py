@@ -465,7 +465,7 @@ def offline_reshard(eu: Stamp, us: Stamp) -> None:
 
 def runbook(eu: Stamp, us: Stamp) -> None:
     """Runs every shell block of the runbook in order."""
-    text = (Path(__file__).parents[2] / "docs/disaster-recovery.md").read_text()
+    text = (Path(__file__).parents[2] / "docs/operate/region-failover.md").read_text()
     script = "\n".join(re.findall(r"```sh\n(.*?) *```", text, re.DOTALL))
     script = script.replace("18830", str(eu.port)).replace("18930", str(us.port))
     tools = eu.directory.parent / "bin"

@@ -1,6 +1,6 @@
 """Two fleets that both use `default` become each other's standby. Usage: state_rename.py pair BINARY DIRECTORY BASE_PORT
 
-One fleet has every kind of state, and is renamed as docs/disaster-recovery.md describes.
+One fleet has every kind of state, and is renamed as docs/operate/region-failover.md describes.
 """
 
 import contextlib

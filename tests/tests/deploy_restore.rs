@@ -110,7 +110,7 @@ fn has_exited(pid: i32) -> Option<()> {
 
 /// The shell block of the backup guide that contains `part`.
 fn guide(part: &str) -> String {
-    let page = deploy::text("docs/backup.md");
+    let page = deploy::text("docs/operate/backup.md");
     let mut blocks = page
         .split("```sh\n")
         .skip(1)

@@ -1,4 +1,4 @@
-//! The QoS 2 publishes that a session has stored and its client has not released yet (`docs/adr/0154`).
+//! The QoS 2 publishes that a session has stored and its client has not released yet (`docs/internals/adr/0154`).
 //!
 //! A publish and its packet ID commit together, so a retransmission is recognized by any leader and on any connection
 //! of the session. Requires [`crate::level::Level::EXACTLY_ONCE`].

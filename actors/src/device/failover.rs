@@ -1,5 +1,5 @@
-//! A device after its tenant has failed over to another stamp (`docs/adr/0096`): new counters, and the writes that the
-//! previously active stamp had acknowledged but not replicated.
+//! A device after its tenant has failed over to another stamp (`docs/internals/adr/0096`): new counters, and the writes
+//! that the previously active stamp had acknowledged but not replicated.
 
 use serde::{Deserialize, Serialize};
 

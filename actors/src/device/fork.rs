@@ -1,5 +1,6 @@
 //! What a device records about its twin between a failover and the failback, so that the twins of both stamps can be
-//! merged by property (`docs/adr/0134`). The types are stored, and require [`crate::level::Level::TWIN_FORKS`].
+//! merged by property (`docs/internals/adr/0134`). The types are stored, and require
+//! [`crate::level::Level::TWIN_FORKS`].
 
 use serde::{Deserialize, Serialize};
 

@@ -1,5 +1,5 @@
-//! Certificates that a tenant's CA has issued to a device (`docs/adr/0101`). A credential stays valid until the device
-//! uses a later one, so neither a lost response nor a delayed request locks the device out.
+//! Certificates that a tenant's CA has issued to a device (`docs/internals/adr/0101`). A credential stays valid until
+//! the device uses a later one, so neither a lost response nor a delayed request locks the device out.
 
 use serde::{Deserialize, Serialize};
 

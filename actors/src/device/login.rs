@@ -1,4 +1,4 @@
-//! The user name by which a device is found if its client id does not name it (`docs/adr/0156`).
+//! The user name by which a device is found if its client id does not name it (`docs/internals/adr/0156`).
 
 use std::fmt;
 

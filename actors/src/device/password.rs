@@ -1,4 +1,4 @@
-//! The stored form of a device's password: a salted hash with its cost (`docs/adr/0157`).
+//! The stored form of a device's password: a salted hash with its cost (`docs/internals/adr/0157`).
 //!
 //! Salt, cost and hash form one [`SecretKey`], so they are wrapped together, and the digest in the header of a wrapped
 //! key does not help to guess the password. Hashes are computed by `node_auth`, never on a shard's thread.

@@ -32,7 +32,7 @@ pub enum Refusal {
     SectionForbidden { section: TwinSection },
     #[error("more than {max} subscriptions")]
     TooManySubscriptions { max: u64 },
-    #[error("the device is quarantined because its state is corrupt; see docs/troubleshooting.md")]
+    #[error("the device is quarantined because its state is corrupt; see docs/operate/troubleshooting.md")]
     Quarantined,
     #[error("telemetry: {reason}")]
     TelemetryInvalid { reason: String },

@@ -4,8 +4,8 @@
 //! connection is gone, as after any node failure.
 //!
 //! After the restore point, the original cluster or an earlier restore of the same backup may have used more numbers.
-//! Counters therefore continue at a number derived from the time of the first start (`docs/adr/0069`). Twin versions
-//! advance more slowly, because some SDKs store them in 32 bits (`docs/adr/0076`).
+//! Counters therefore continue at a number derived from the time of the first start (`docs/internals/adr/0069`). Twin
+//! versions advance more slowly, because some SDKs store them in 32 bits (`docs/internals/adr/0076`).
 
 use super::DeviceState;
 use crate::time::Timestamp;

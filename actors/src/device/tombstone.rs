@@ -1,4 +1,4 @@
-//! Purging of deleted devices (`docs/adr/0074`).
+//! Purging of deleted devices (`docs/internals/adr/0074`).
 //!
 //! A deleted device leaves a tombstone: a state without a registration, whose counters must never be reused. The purge
 //! removes the tombstone and merges its counters into a [`VersionFloor`], at which later devices start. Storing the

@@ -1,4 +1,4 @@
-//! The types that edge nodes add to the device state machine (`docs/adr/0098`).
+//! The types that edge nodes add to the device state machine (`docs/internals/adr/0098`).
 //!
 //! A device that is assigned to an edge has two actors: the authoritative one *upstream*, and a *mirror* on the edge.
 //! The mirror turns its events into [`EdgeRecord`]s, which the upstream actor validates like commands. The decisions are

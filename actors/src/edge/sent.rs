@@ -1,5 +1,5 @@
 //! What upstream has sent to an edge. A record is valid if any version allows it that the edge may have had when it
-//! wrote the record, so no decision depends on the edge's clock (`docs/adr/0142`).
+//! wrote the record, so no decision depends on the edge's clock (`docs/internals/adr/0142`).
 
 use serde::{Deserialize, Serialize};
 

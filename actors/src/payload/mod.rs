@@ -1,4 +1,4 @@
-//! Decodes telemetry payloads for rules, series, routes, the archive, erasure and the API (`docs/adr/0102`).
+//! Decodes telemetry payloads for rules, series, routes, the archive, erasure and the API (`docs/internals/adr/0102`).
 //!
 //! Decoding is pure and happens on read: stored bytes never change. [`DecoderSet::format_of`] selects a message's
 //! [`PayloadFormat`], which converts the payload to JSON.

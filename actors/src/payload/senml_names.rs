@@ -1,4 +1,4 @@
-//! Splits the name of a SenML record into a component and a field (`docs/adr/0128`).
+//! Splits the name of a SenML record into a component and a field (`docs/internals/adr/0128`).
 //!
 //! The result depends only on the record and its base name, never on the rest of the pack.
 

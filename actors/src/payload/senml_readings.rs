@@ -1,4 +1,4 @@
-//! Groups resolved SenML records into one reading per time and component (`docs/adr/0128`).
+//! Groups resolved SenML records into one reading per time and component (`docs/internals/adr/0128`).
 //!
 //! Feature level 2 had one reading per time, with names that depended on the whole pack. The first component of each
 //! time keeps those names as aliases, so that an expression finds them together, and an aggregate counts them once.

@@ -1,4 +1,5 @@
-//! Anomaly detectors: their input, their settings, and the state of one rule (`docs/adr/0103`, `docs/adr/0153`).
+//! Anomaly detectors: their input, their settings, and the state of one rule (`docs/internals/adr/0103`,
+//! `docs/internals/adr/0153`).
 //!
 //! The log carries only the readings, and every replica computes the state. The arithmetic and the constants of the
 //! submodules are therefore part of the storage format, as is the order of fields. They use only exactly rounded

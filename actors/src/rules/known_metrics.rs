@@ -1,4 +1,5 @@
-//! The last known values of a device's Sparkplug B metrics, with which rules complete a reading (`docs/adr/0158`).
+//! The last known values of a device's Sparkplug B metrics, with which rules complete a reading
+//! (`docs/internals/adr/0158`).
 //!
 //! The stored types require [`crate::level::Level::PROFILES`], and the order of variants and fields is their format.
 

@@ -1,9 +1,9 @@
 //! User-defined rules: the conditions that raise and clear alarms, and the actions that follow.
 //!
 //! A rule is evaluated in the device's actor, in the commit that stores its input, so the message, the window state and
-//! the alarm share one log entry (`docs/adr/0064`). [`Rule`] is the compiled definition, [`RuleState`] is a rule's
-//! state for one device, and [`evaluate_rules`] advances that state. The module is pure. Replicas apply the resulting
-//! events and never evaluate rules.
+//! the alarm share one log entry (`docs/internals/adr/0064`). [`Rule`] is the compiled definition, [`RuleState`] is a
+//! rule's state for one device, and [`evaluate_rules`] advances that state. The module is pure. Replicas apply the
+//! resulting events and never evaluate rules.
 
 mod action;
 mod alarm;

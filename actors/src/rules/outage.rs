@@ -1,5 +1,5 @@
 //! Periods in which the cluster could not receive a device's messages, and which must not count as device inactivity
-//! (`docs/adr/0080`).
+//! (`docs/internals/adr/0080`).
 
 use super::RECONNECT_GRACE_MS;
 use crate::time::Timestamp;

@@ -1,4 +1,4 @@
-//! Determines whether the state of a rule's earlier revisions is still valid after an edit (`docs/adr/0080`).
+//! Determines whether the state of a rule's earlier revisions is still valid after an edit (`docs/internals/adr/0080`).
 //!
 //! A node knows only the revisions that it has loaded since it started.
 

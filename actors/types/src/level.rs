@@ -2,7 +2,7 @@
 //!
 //! A binary reads everything that earlier versions wrote or sent, but nothing that later versions added. Every addition
 //! to events, rows, requests or responses therefore belongs to a level, and is used only when all members support that
-//! level (`docs/adr/0053`). This module does not track membership.
+//! level (`docs/internals/adr/0053`). This module does not track membership.
 
 use std::fmt;
 use std::sync::atomic::{AtomicU16, Ordering};

@@ -2,7 +2,7 @@
 //!
 //! The controller is a `holdfast sim` or `holdfast chaos` command. It opens one mutually authenticated TLS connection
 //! for each load share and each fault, and polls it. The agent stops the load or heals the fault when that connection
-//! closes or stays silent. See docs/agents.md and ADR 0090.
+//! closes or stays silent. See docs/testing/agents.md and ADR 0090.
 
 pub mod config;
 pub mod controller;

@@ -123,7 +123,7 @@ impl From<KubernetesError> for CliError {
             KubernetesError::Unknown(_) => (Exit::Unavailable, "check KUBECONFIG and its current context"),
             KubernetesError::NotFound(_) | KubernetesError::Rejected(_) => (
                 Exit::BadInput,
-                "check --kubernetes, the current context and the Role; see docs/testing-kubernetes.md",
+                "check --kubernetes, the current context and the Role; see docs/testing/kubernetes.md",
             ),
         };
         Self::new(exit, "failed to use the Kubernetes target")

@@ -1,5 +1,5 @@
 //! A RocksDB environment that encrypts table files with AES-256-CTR, after RocksDB has compressed them
-//! (`docs/adr/0099`). The write-ahead log must be disabled, because it is not encrypted.
+//! (`docs/internals/adr/0099`). The write-ahead log must be disabled, because it is not encrypted.
 
 mod ffi;
 

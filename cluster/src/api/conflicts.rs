@@ -1,5 +1,5 @@
-//! The conflicts that a failback has found for devices (`docs/adr/0134`). The types are logged and exchanged, and
-//! require [`actors::level::Level::CONFLICT_ROWS`].
+//! The conflicts that a failback has found for devices (`docs/internals/adr/0134`). The types are logged and exchanged,
+//! and require [`actors::level::Level::CONFLICT_ROWS`].
 
 use actors::id::{DeviceId, TenantId};
 use serde::{Deserialize, Serialize};

@@ -1,4 +1,4 @@
-//! Consumer groups that belong to one client: the persistent MQTT sessions of applications (`docs/adr/0075`).
+//! Consumer groups that belong to one client: the persistent MQTT sessions of applications (`docs/internals/adr/0075`).
 //!
 //! These types are stored and exchanged starting with [`actors::level::Level::CONSUMER_SESSIONS`].
 

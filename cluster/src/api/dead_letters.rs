@@ -1,4 +1,4 @@
-//! Dead letters: records that a route skipped because its destination rejected them (`docs/adr/0072`).
+//! Dead letters: records that a route skipped because its destination rejected them (`docs/internals/adr/0072`).
 //!
 //! These types are stored and exchanged from [`actors::level::Level::DEAD_LETTERS`] on: append variants only.
 

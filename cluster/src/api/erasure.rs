@@ -1,5 +1,5 @@
-//! Types for erasing a device's data (`docs/adr/0095`). All require [`actors::level::Level::DATA_ERASURE`]. They are
-//! stored, so only append variants.
+//! Types for erasing a device's data (`docs/internals/adr/0095`). All require [`actors::level::Level::DATA_ERASURE`].
+//! They are stored, so only append variants.
 
 use std::collections::{BTreeMap, BTreeSet};
 

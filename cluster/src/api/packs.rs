@@ -1,5 +1,5 @@
 //! Types for reading a telemetry feed in the form in which it is stored: as compressed packs of one device each
-//! (`docs/adr/0107`). All require [`actors::level::Level::PACK_READS`].
+//! (`docs/internals/adr/0107`). All require [`actors::level::Level::PACK_READS`].
 
 use std::ops::Range;
 

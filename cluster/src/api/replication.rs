@@ -1,4 +1,4 @@
-//! The replication state of a tenant in one shard (`docs/adr/0096`). All types require
+//! The replication state of a tenant in one shard (`docs/internals/adr/0096`). All types require
 //! [`actors::level::Level::STAMPS`]. They are stored, so only append variants.
 
 use actors::device::FailoverMark;

@@ -1,4 +1,4 @@
-//! Metered usage (`docs/adr/0104`). The order of fields and variants is part of the storage format.
+//! Metered usage (`docs/internals/adr/0104`). The order of fields and variants is part of the storage format.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -113,7 +113,7 @@ pub enum UsageRecovery {
     End(FailoverUsage),
 }
 
-/// The usage and the devices of one period (`docs/adr/0152`).
+/// The usage and the devices of one period (`docs/internals/adr/0152`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeriodUsage {
     pub counts: UsageCounts,

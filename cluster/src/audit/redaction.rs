@@ -1,4 +1,4 @@
-//! Redacted audit records (`docs/adr/0095`).
+//! Redacted audit records (`docs/internals/adr/0095`).
 //!
 //! A redacted record loses its object and values but retains its hash, so later records and saved heads stay valid. An
 //! *attestation*, appended to the same chain, lists a digest of what remains of each redacted record.

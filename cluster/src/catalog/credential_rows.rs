@@ -1,4 +1,4 @@
-//! Reads and writes API tokens and enrollment groups (`docs/adr/0114`).
+//! Reads and writes API tokens and enrollment groups (`docs/internals/adr/0114`).
 //!
 //! From [`Level::CREDENTIAL_ROWS`] on, each has its own row. Below that level, they are part of the access row and the
 //! catalog row.

@@ -1,4 +1,4 @@
-//! The records of erasures, one row each (`docs/adr/0095`). They are not cached in memory.
+//! The records of erasures, one row each (`docs/internals/adr/0095`). They are not cached in memory.
 
 use std::io;
 

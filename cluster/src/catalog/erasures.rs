@@ -1,4 +1,4 @@
-//! Records of devices erased from backups, one row per erasure (`docs/adr/0076`).
+//! Records of devices erased from backups, one row per erasure (`docs/internals/adr/0076`).
 //!
 //! The rows are not cached in memory. The backup service reconciles them with the backup store and removes expired
 //! ones.

@@ -137,7 +137,7 @@ pub enum NodeStage {
     Removed,
 }
 
-/// The placement of one shard's replicas; see `docs/adr/0021`.
+/// The placement of one shard's replicas; see `docs/internals/adr/0021`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Placement {
     /// The voters as last observed by the rebalancer.

@@ -1,5 +1,5 @@
-//! The catalog's part of renaming the tenant `default` in a restore (`docs/adr/0140`): whether it is possible, and the
-//! values that name the tenant. `services/backup/rename.rs` rewrites the keys.
+//! The catalog's part of renaming the tenant `default` in a restore (`docs/internals/adr/0140`): whether it is
+//! possible, and the values that name the tenant. `services/backup/rename.rs` rewrites the keys.
 
 use std::io;
 

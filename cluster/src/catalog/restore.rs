@@ -1,5 +1,5 @@
 //! Stores the [`RestoreState`] as a catalog definition. A restore creates it; the first start and the resume command
-//! update it (`docs/adr/0069`).
+//! update it (`docs/internals/adr/0069`).
 
 use actors::id::ShardMap;
 use std::io;

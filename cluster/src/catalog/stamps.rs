@@ -1,5 +1,6 @@
 //! This cluster as a stamp: its identity, the stamps that it is linked to, and the state of each replicated tenant
-//! (`docs/adr/0096`). All types require [`actors::level::Level::STAMPS`]. They are stored, so only append variants.
+//! (`docs/internals/adr/0096`). All types require [`actors::level::Level::STAMPS`]. They are stored, so only append
+//! variants.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! The records of test runs, and the changes that must be atomic with them (`docs/adr/0121`).
+//! The records of test runs, and the changes that must be atomic with them (`docs/internals/adr/0121`).
 //!
 //! A record is a definition, whose text the state machine does not parse. `node/test-runs` defines its content.
 

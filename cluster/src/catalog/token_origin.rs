@@ -1,4 +1,4 @@
-//! The person from whose sign-in an API token descends (`docs/adr/0100`).
+//! The person from whose sign-in an API token descends (`docs/internals/adr/0100`).
 //!
 //! Every token stores its origin in [`ApiToken::created_by`], so the origin outlives the creating tokens, and is part of
 //! every backup and replica of the token:

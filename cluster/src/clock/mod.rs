@@ -2,7 +2,7 @@
 //!
 //! All timestamps and expirations use it, so one wrong clock causes no wrong timestamp or early expiry. [`estimator`]
 //! computes the time, [`persisted`] preserves it across restarts, and [`reading`] shares readings between nodes
-//! (docs/adr/0044).
+//! (docs/internals/adr/0044).
 
 mod estimator;
 mod persisted;

@@ -1,5 +1,5 @@
-//! Finds the data of an erasure in a replica (`docs/adr/0095`). A search returns the log entries that remove it; the
-//! state machines apply them. An inspection verifies the result.
+//! Finds the data of an erasure in a replica (`docs/internals/adr/0095`). A search returns the log entries that remove
+//! it; the state machines apply them. An inspection verifies the result.
 
 mod inspection;
 mod matcher;

@@ -1,4 +1,4 @@
-//! The dead-letter lists of routes in one shard, identical on every replica (`docs/adr/0072`).
+//! The dead-letter lists of routes in one shard, identical on every replica (`docs/internals/adr/0072`).
 //!
 //! A dead letter has two rows, its header and a copy of its record, so it outlives the feed's retention. Headers are
 //! also kept in memory, where they decide evictions.

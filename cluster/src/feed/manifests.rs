@@ -1,4 +1,5 @@
-//! Archive manifests: for each tenant, named records that change by compare-and-swap on a revision (`docs/adr/0093`).
+//! Archive manifests: for each tenant, named records that change by compare-and-swap on a revision
+//! (`docs/internals/adr/0093`).
 //!
 //! Only the revisions are in memory. The names that recent commits changed are stored too, so that a reader can update
 //! its copy without reading every record.

@@ -1,5 +1,5 @@
 //! Per-shard feeds: all committed changes as numbered records in commit order, kept for a retention period
-//! (`docs/adr/0058`).
+//! (`docs/internals/adr/0058`).
 //!
 //! [`FeedWriter`] writes records while the log is applied, so every replica has a complete copy. [`page`] reads from
 //! any replica, and [`ConsumerGroupStore`] stores consumer group offsets. Each replica applies [retention](trimming)

@@ -1,4 +1,4 @@
-//! Keeps the children of gateway devices and module identities on the edge of their parent (`docs/adr/0147`).
+//! Keeps the children of gateway devices and module identities on the edge of their parent (`docs/internals/adr/0147`).
 //!
 //! Each of them stores its edge, so that its actor can validate uploads alone. A command that changes a parent is
 //! followed by commands to the descendants. If that is interrupted, repeating the command completes it, and so does the

@@ -1,4 +1,4 @@
-//! Keeps the aliases of logins consistent with their devices (`docs/adr/0156`).
+//! Keeps the aliases of logins consistent with their devices (`docs/internals/adr/0156`).
 //!
 //! An alias is an identity whose `gateway` is the device. It is claimed before the device gets the login and released
 //! after the device has lost it, so an interruption leaves at most a stale alias, which the device does not confirm.

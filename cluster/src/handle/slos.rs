@@ -1,4 +1,4 @@
-//! What listeners and probes report for SLOs (`docs/adr/0148`).
+//! What listeners and probes report for SLOs (`docs/internals/adr/0148`).
 
 use std::net::SocketAddr;
 use std::time::Duration;

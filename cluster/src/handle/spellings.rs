@@ -1,5 +1,5 @@
 //! Asks every shard for other spellings of a device id. A follower answers for a shard without a leader, so that the
-//! shard does not block the registrations of the whole cluster (`docs/adr/0119`).
+//! shard does not block the registrations of the whole cluster (`docs/internals/adr/0119`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

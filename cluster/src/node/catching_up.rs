@@ -1,4 +1,4 @@
-//! Renews this node's catalog lease and reports a stale catalog as a health issue (`docs/adr/0070`).
+//! Renews this node's catalog lease and reports a stale catalog as a health issue (`docs/internals/adr/0070`).
 //!
 //! The node requests a read index from the catalog leader once a second and applies up to it. While that fails, it
 //! queries its peers to distinguish a broken link from a catalog without a leader.

@@ -1,5 +1,5 @@
 //! Divides the disk of an edge between its buffer and the local copies of messages, and returns the space of deleted
-//! rows (`docs/adr/0143`).
+//! rows (`docs/internals/adr/0143`).
 //!
 //! Space returns by deleting whole files, because a compaction needs space before it frees any.
 

@@ -1,5 +1,6 @@
-//! Decides when retention has deleted enough to pay for a compaction of the whole state store (`docs/adr/0115`).
-//! Expired packs are spread over all files, so a smaller range would not be cheaper per freed byte.
+//! Decides when retention has deleted enough to pay for a compaction of the whole state store
+//! (`docs/internals/adr/0115`). Expired packs are spread over all files, so a smaller range would not be cheaper per
+//! freed byte.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -1,4 +1,4 @@
-//! Lets a follower recover if its disk fills up before those of its leaders (`docs/adr/0111`).
+//! Lets a follower recover if its disk fills up before those of its leaders (`docs/internals/adr/0111`).
 //!
 //! Its leaders still accept telemetry, so replication would use up the space that a deletion needs. The node therefore
 //! stops storing entries while the other replicas can do without it. It could then reach a deletion only through entries

@@ -1,4 +1,4 @@
-//! Purges the log, but retains what lagging replicas still need, within a disk budget (`docs/adr/0111`).
+//! Purges the log, but retains what lagging replicas still need, within a disk budget (`docs/internals/adr/0111`).
 //!
 //! Followers retain it too, because any of them may lead by the time that a stopped node returns.
 

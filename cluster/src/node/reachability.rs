@@ -1,4 +1,4 @@
-//! Reports shard leaders that peers can reach but this node cannot, even through a relay (`docs/adr/0071`).
+//! Reports shard leaders that peers can reach but this node cannot, even through a relay (`docs/internals/adr/0071`).
 //!
 //! The node cannot detect this alone: an unreachable leader may be down for all nodes, and a new leader cannot announce
 //! itself. It therefore queries its peers, but only while a member is unreachable.

@@ -1,5 +1,5 @@
-//! Retention by size (`docs/adr/0115`). When this node's replicas exceed the limit, it sends a cutoff to all nodes,
-//! and the leaders of those shards trim up to it.
+//! Retention by size (`docs/internals/adr/0115`). When this node's replicas exceed the limit, it sends a cutoff to all
+//! nodes, and the leaders of those shards trim up to it.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -1,4 +1,5 @@
-//! Discards a replica's outdated state if the snapshot that replaces it does not fit beside it (`docs/adr/0111`).
+//! Discards a replica's outdated state if the snapshot that replaces it does not fit beside it
+//! (`docs/internals/adr/0111`).
 //!
 //! The vote and the last log id remain, so the replica still elects no candidate that lacks an entry that it has
 //! acknowledged ([`crate::raft::retire`]).

@@ -1,4 +1,4 @@
-//! Purges the tombstones of deleted devices in the shards that this node leads (`docs/adr/0074`).
+//! Purges the tombstones of deleted devices in the shards that this node leads (`docs/internals/adr/0074`).
 //!
 //! Only finds candidates. Each device's actor decides, and the purge is an entry of the shard's log.
 

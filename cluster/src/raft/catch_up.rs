@@ -1,4 +1,4 @@
-//! Limits the work that all groups of a node do for replicas that are catching up (`docs/adr/0111`).
+//! Limits the work that all groups of a node do for replicas that are catching up (`docs/internals/adr/0111`).
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};

@@ -1,4 +1,4 @@
-//! Starts elections and answers candidates, as the replica's [`ElectionTimer`] decides (`docs/adr/0110`).
+//! Starts elections and answers candidates, as the replica's [`ElectionTimer`] decides (`docs/internals/adr/0110`).
 //!
 //! openraft's election timer is off, and its leader lease never expires by itself. No read relies on that lease, so a
 //! voter may drop it at any time.

@@ -1,5 +1,5 @@
 //! The failure detector of one replica: decides when it campaigns, and when it rejects other candidates
-//! (`docs/adr/0110`). The module is pure: the caller supplies evidence and time.
+//! (`docs/internals/adr/0110`). The module is pure: the caller supplies evidence and time.
 
 use std::time::Duration;
 

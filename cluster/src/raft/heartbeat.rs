@@ -1,6 +1,6 @@
 //! A single heartbeat between two nodes, covering all groups that the sender leads and the receiver replicates
-//! (`docs/adr/0066`). The request lists each group and its term; the response says for each whether the receiver
-//! follows that leader.
+//! (`docs/internals/adr/0066`). The request lists each group and its term; the response says for each whether the
+//! receiver follows that leader.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

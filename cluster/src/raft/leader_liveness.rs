@@ -1,8 +1,8 @@
 //! Tracks what node heartbeats have confirmed about one Raft group, and decides whether the group may stay quiescent.
 //!
 //! No wake-up is needed: a liveness confirmation expires unless it is repeated, and the group's own heartbeats then take
-//! over (`docs/adr/0066`). Confirmations never count towards a commit or a read. The module is pure: the caller
-//! supplies evidence and time.
+//! over (`docs/internals/adr/0066`). Confirmations never count towards a commit or a read. The module is pure: the
+//! caller supplies evidence and time.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,5 +1,5 @@
 //! The first part of the batching delay: collects deferrable commands on the node that received them, so that they reach
-//! their leaders in one frame (`docs/adr/0113`). The gateway's limits on commands in flight bound the queues.
+//! their leaders in one frame (`docs/internals/adr/0113`). The gateway's limits on commands in flight bound the queues.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

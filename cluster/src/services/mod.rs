@@ -1,5 +1,5 @@
 //! Services built on the replicated state. Each service has one folder for its `Cluster` methods and its
-//! background tasks (`docs/adr/0083`).
+//! background tasks (`docs/internals/adr/0083`).
 
 pub mod aging;
 mod archive;

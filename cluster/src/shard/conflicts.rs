@@ -1,5 +1,5 @@
-//! The rows of the conflicts that a failback has found for devices (`docs/adr/0134`). This module does not interpret
-//! their text.
+//! The rows of the conflicts that a failback has found for devices (`docs/internals/adr/0134`). This module does not
+//! interpret their text.
 
 use std::io;
 

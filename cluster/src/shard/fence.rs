@@ -1,4 +1,4 @@
-//! The catalog fence: a shard never decides with an older catalog than it has already used (`docs/adr/0070`).
+//! The catalog fence: a shard never decides with an older catalog than it has already used (`docs/internals/adr/0070`).
 //!
 //! Before the first events decided with a new catalog version, the leader commits that version to the shard's log. A
 //! later leader decides nothing until its node has that version.

@@ -2,7 +2,8 @@
 //! submission order.
 //!
 //! The next batch grows while a proposal is in flight. A batch of only deferrable commands also waits for the next tick
-//! of the batching delay (`docs/adr/0113`). There is one journal per leadership term, and the first failure ends it.
+//! of the batching delay (`docs/internals/adr/0113`). There is one journal per leadership term, and the first failure
+//! ends it.
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::VecDeque;

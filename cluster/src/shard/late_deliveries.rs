@@ -1,4 +1,4 @@
-//! Finds the messages to devices that have missed the threshold of a delivery SLO (`docs/adr/0148`).
+//! Finds the messages to devices that have missed the threshold of a delivery SLO (`docs/internals/adr/0148`).
 //!
 //! Such a message is still queued, or has ended since. Every replica remembers the recent ones that ended late, so any
 //! leader returns the same count for a period, however often it is asked.

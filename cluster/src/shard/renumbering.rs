@@ -1,7 +1,8 @@
 //! Moves the counters of a restored shard to numbers that no earlier cluster has used, before the shard first serves.
 //!
 //! The restore only marks the shard. Its first leader proposes the time from which the numbers are derived, so all
-//! replicas agree although each machine restored itself, and two restores of one backup differ (`docs/adr/0069`).
+//! replicas agree although each machine restored itself, and two restores of one backup differ
+//! (`docs/internals/adr/0069`).
 
 use std::io;
 use std::time::Duration;

@@ -1,5 +1,5 @@
 //! Measures the telemetry of a node's replicas, and finds the time up to which it must be deleted to meet the size
-//! limit (`docs/adr/0115`).
+//! limit (`docs/internals/adr/0115`).
 //!
 //! Both use the same views, so the result does not depend on how far trimming or compaction has come.
 

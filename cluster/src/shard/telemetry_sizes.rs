@@ -1,5 +1,5 @@
-//! Counts the payload bytes of a replica's telemetry exactly (`docs/adr/0115`). The sizes of a few seq ranges per device
-//! stay in memory, so a count reads only the new messages and the range in which a trim ended.
+//! Counts the payload bytes of a replica's telemetry exactly (`docs/internals/adr/0115`). The sizes of a few seq ranges
+//! per device stay in memory, so a count reads only the new messages and the range in which a trim ended.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

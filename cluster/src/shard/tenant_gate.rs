@@ -1,4 +1,4 @@
-//! Decides, on a shard's leader, what happens to the commands of replicated tenants (`docs/adr/0096`).
+//! Decides, on a shard's leader, what happens to the commands of replicated tenants (`docs/internals/adr/0096`).
 //!
 //! Only tenants that accept writes have device actors. The others are read from the committed rows, because replicated
 //! changes bypass the actors.

@@ -1,4 +1,5 @@
-//! The tombstones of one shard: finding them, and the version floors that replace the purged ones (`docs/adr/0074`).
+//! The tombstones of one shard: finding them, and the version floors that replace the purged ones
+//! (`docs/internals/adr/0074`).
 
 use std::collections::BTreeMap;
 use std::io;

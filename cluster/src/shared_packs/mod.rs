@@ -1,4 +1,5 @@
-//! Stores telemetry once, although a shard writes it both to a device's pack and to the feed (`docs/adr/0107`).
+//! Stores telemetry once, although a shard writes it both to a device's pack and to the feed
+//! (`docs/internals/adr/0107`).
 //!
 //! [`SharedPackState`] wraps a state store. It moves a large pack to an internal row, and replaces the pack and its
 //! feed records with references. Readers get back exactly the rows that were written, so digests, backups

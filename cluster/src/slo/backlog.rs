@@ -1,4 +1,4 @@
-//! Estimates how long messages have waited on a device that a disruption had cut off (`docs/adr/0148`).
+//! Estimates how long messages have waited on a device that a disruption had cut off (`docs/internals/adr/0148`).
 //!
 //! Such a device sends its backlog as soon as it can. The messages were due at even intervals between its last stored
 //! message and one that is on time again. A device that wakes up to send several messages must not look the same.

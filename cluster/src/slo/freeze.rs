@@ -1,4 +1,4 @@
-//! Estimates how long telemetry has waited in its socket while this process did not run (`docs/adr/0148`).
+//! Estimates how long telemetry has waited in its socket while this process did not run (`docs/internals/adr/0148`).
 //!
 //! The messages that are read soon after a freeze were sent at even intervals since it began. Their order is unknown,
 //! so each one is given another part of that time.

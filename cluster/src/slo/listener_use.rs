@@ -1,4 +1,4 @@
-//! Which listeners a tenant's devices use (`docs/adr/0148`).
+//! Which listeners a tenant's devices use (`docs/internals/adr/0148`).
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;

@@ -1,5 +1,5 @@
 //! An edit of what an SLO measures begins a new history. The definition lists the earlier ones, which stay readable
-//! (`docs/adr/0149`).
+//! (`docs/internals/adr/0149`).
 
 use actors::time::Timestamp;
 use actors::wire::duration;

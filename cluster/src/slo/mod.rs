@@ -1,5 +1,5 @@
-//! Service level objectives: their definition, the counters on each node, and the stored history (`docs/adr/0105`).
-//! `node/slo` evaluates them.
+//! Service level objectives: their definition, the counters on each node, and the stored history
+//! (`docs/internals/adr/0105`). `node/slo` evaluates them.
 
 mod backlog;
 mod counters;

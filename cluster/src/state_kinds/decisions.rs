@@ -115,7 +115,7 @@ pub enum InErasure {
     Searched(&'static [ReplicaSection]),
     /// A storage tier of the erasure removes it, or waits until it is gone.
     ByTier,
-    /// It can name a device or contain its data, and `docs/erasure.md` lists it as out of reach.
+    /// It can name a device or contain its data, and `docs/data/erasure.md` lists it as out of reach.
     Retained,
     NoDeviceData,
 }

@@ -1,4 +1,4 @@
-//! Every kind of state, with its keys and what each operation does with it (`docs/adr/0112`).
+//! Every kind of state, with its keys and what each operation does with it (`docs/internals/adr/0112`).
 //!
 //! `declarations.rs` is the only list of kinds. Keys are built from a [`RowKind`], and operations select rows by its
 //! [`Lifecycle`].

@@ -1,4 +1,4 @@
-//! Compresses log entries and shared packs once, before they are copied and checksummed (`docs/adr/0107`).
+//! Compresses log entries and shared packs once, before they are copied and checksummed (`docs/internals/adr/0107`).
 //!
 //! Format: `MARKER | original length u32 LE | LZ4 block`. Values that compress poorly stay as they are, so an original
 //! must not start with the marker.

@@ -1,5 +1,5 @@
-//! Encryption at rest of log entries and table files (`docs/adr/0099`). Everything above the stores sees plaintext, so
-//! encrypted and unencrypted replicas coexist.
+//! Encryption at rest of log entries and table files (`docs/internals/adr/0099`). Everything above the stores sees
+//! plaintext, so encrypted and unencrypted replicas coexist.
 //!
 //! Converts values to and from their stored form: [checksummed](sealed), or encrypted with AES-256-GCM.
 //!

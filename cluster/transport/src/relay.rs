@@ -1,4 +1,4 @@
-//! Relays messages through a third node while the direct link to a peer is down (`docs/adr/0071`).
+//! Relays messages through a third node while the direct link to a peer is down (`docs/internals/adr/0071`).
 //!
 //! A relay forwards over its direct links only, so a message takes two hops at most. The handler at the target sees
 //! the original sender. A route is used only after both ends have admitted each other's data directory, as a

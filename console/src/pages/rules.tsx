@@ -214,7 +214,7 @@ function Editor({ name, rule, etag, refresh }: EditorProps) {
               <input value={ruleName} onChange={(event) => setRuleName(event.target.value)} required pattern="[A-Za-z0-9._\-]+" />
             </Field>
           )}
-          <Field label="Definition" hint="TOML or JSON. See docs/alarms.md for all keys.">
+          <Field label="Definition" hint="TOML or JSON. See docs/data/alarms.md for all keys.">
             <textarea rows={16} value={text} onChange={(event) => setText(event.target.value)} spellCheck={false} />
           </Field>
           {parsed.parseError && <p className="error">{parsed.parseError}</p>}

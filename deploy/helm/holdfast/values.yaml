@@ -1,4 +1,4 @@
-# See docs/kubernetes.md. NAME is the release's name, followed by "-holdfast" unless it contains that word.
+# See docs/operate/kubernetes.md. NAME is the release's name, followed by "-holdfast" unless it contains that word.
 
 image:
   repository: holdfast
@@ -54,7 +54,7 @@ service:
 # Further keys of [listen] and their ports, such as { amqps: 5671 }.
 extraListeners: {}
 
-# Load balancers that pass on the client's address (docs/load-balancers.md).
+# Load balancers that pass on the client's address (docs/operate/load-balancers.md).
 proxy:
   # Connections from these networks must start with a PROXY header.
   protocolNetworks: []
@@ -94,7 +94,7 @@ persistence:
   # Use ReadWriteOnce for a volume without a CSI driver.
   accessMode: ReadWriteOncePod
 
-# The limit includes 10 GiB, the sum of the hard limits of all archive and SQL workers (docs/deploy.md).
+# The limit includes 10 GiB, the sum of the hard limits of all archive and SQL workers (docs/start/install.md).
 resources:
   requests: { cpu: "1", memory: 2Gi }
   limits: { memory: 14Gi }

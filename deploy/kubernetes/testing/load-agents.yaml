@@ -1,4 +1,4 @@
-# Two load agents for `holdfast sim run --agents`. docs/testing-kubernetes.md shows how to create their Secrets.
+# Two load agents for `holdfast sim run --agents`. docs/testing/kubernetes.md shows how to create their Secrets.
 ---
 apiVersion: v1
 kind: ConfigMap

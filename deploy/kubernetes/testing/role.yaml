@@ -1,4 +1,4 @@
-# The permissions of drills with `--kubernetes NAMESPACE/holdfast`. See docs/testing-kubernetes.md.
+# The permissions of drills with `--kubernetes NAMESPACE/holdfast`. See docs/testing/kubernetes.md.
 ---
 apiVersion: v1
 kind: ServiceAccount

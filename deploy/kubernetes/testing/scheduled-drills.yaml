@@ -1,5 +1,5 @@
 # Evicts one pod under load every week, unless the cluster is unhealthy. It needs role.yaml, a Secret with a token, and
-# an image that includes kubectl. See docs/testing-kubernetes.md.
+# an image that includes kubectl. See docs/testing/kubernetes.md.
 ---
 apiVersion: v1
 kind: ConfigMap

@@ -1,4 +1,4 @@
-//! An AMQP 1.0 server for Azure's SDKs (`docs/adr/0062`). Applications read the feeds as event hubs, send
+//! An AMQP 1.0 server for Azure's SDKs (`docs/internals/adr/0062`). Applications read the feeds as event hubs, send
 //! cloud-to-device messages and receive delivery feedback. Devices can connect over AMQP instead of MQTT.
 
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)] // clients run in real time

@@ -1,4 +1,4 @@
-//! The client of the node's listener probe: it signs in as a device and sends one message (`docs/adr/0148`).
+//! The client of the node's listener probe: it signs in as a device and sends one message (`docs/internals/adr/0148`).
 
 use std::io;
 

@@ -160,7 +160,7 @@ impl HealthInput<'_> {
             ),
             "damaged" if row.unfit.iter().any(is_host_issue) => issues.serious(
                 format!("node {id} is down: {}", row.fault.as_deref().unwrap_or("see its log")),
-                "resolve that cause; the host then rejoins by itself (docs/repair.md)",
+                "resolve that cause; the host then rejoins by itself (docs/operate/repair.md)",
             ),
             "damaged" => issues.serious(
                 format!(
@@ -199,7 +199,7 @@ impl HealthInput<'_> {
         if let Some(message) = &row.exit_message {
             issues.serious(
                 format!("node {id} exited with: {message}"),
-                "see docs/troubleshooting.md for this message",
+                "see docs/operate/troubleshooting.md for this message",
             );
         }
         for unfit in row.unfit.iter().filter(|unfit| !is_implied_by_state(unfit, row)) {
@@ -318,7 +318,7 @@ impl HealthInput<'_> {
                     ids.join(", "),
                     first.version
                 ),
-                "upgrade them too; see docs/upgrade for the upgrade and rollback procedures",
+                "upgrade them too; see docs/operate/upgrade.md for the upgrade and rollback procedures",
             );
         }
     }
@@ -334,7 +334,7 @@ impl HealthInput<'_> {
             format!("each shard has one replica, on one of {count} nodes: if a node stops, its shards are unavailable"),
             match count {
                 2 if is_local => format!("add a third node to get three replicas: {}", self.format_command("add")),
-                2 => "add a third node to get three replicas; see docs/grow.md".to_owned(),
+                2 => "add a third node to get three replicas; see docs/operate/scaling.md".to_owned(),
                 _ => self.format_command("rebalance --replication 3"),
             },
         );

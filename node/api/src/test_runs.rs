@@ -1,4 +1,4 @@
-//! Test runs: the leased records through which load tests and drills own what they create (`docs/adr/0121`).
+//! Test runs: the leased records through which load tests and drills own what they create (`docs/internals/adr/0121`).
 
 use std::ops::RangeInclusive;
 
@@ -181,7 +181,7 @@ impl TestRunView {
         };
         let drain_advice = "no action needed: the drain ends with the run, or when its controller is lost";
         let drains = self.drains.iter().map(|node| format!("{run} has drained node {node}"));
-        let cleanup_advice = "resolve that cause; the cluster keeps retrying (docs/test-runs.md)";
+        let cleanup_advice = "resolve that cause; the cluster keeps retrying (docs/testing/test-runs.md)";
         let failure = self.cleanup_error.iter();
         let failure = failure.map(|error| warning(format!("the cleanup of {run} {error}"), cleanup_advice));
         let fault_advice = format!("heal it, then run `holdfast chaos heal --run {}`", self.id);

@@ -1,4 +1,4 @@
-//! Archives telemetry as Parquet files, exactly once (`docs/adr/0093`).
+//! Archives telemetry as Parquet files, exactly once (`docs/internals/adr/0093`).
 //!
 //! A tenant's *manifest* lists its files and, for each shard, the position up to which they contain its telemetry. Both
 //! change in one commit. This crate decides and commits; `holdfast-worker` processes encode and decode the files.

@@ -62,7 +62,7 @@ impl TenantArchive {
         self.upkeep.lock().expect("lock is not poisoned")
     }
 
-    /// Whether the formats of `docs/adr/0131` may be written.
+    /// Whether the formats of `docs/internals/adr/0131` may be written.
     pub fn has_large_archives(&self) -> bool {
         self.cluster().level() >= Level::LARGE_ARCHIVES
     }

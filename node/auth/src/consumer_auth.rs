@@ -239,7 +239,7 @@ impl ConsumerAuthenticator {
         })
     }
 
-    /// Whether the reader may resume or delete a persistent session of `owner` (`docs/adr/0075`).
+    /// Whether the reader may resume or delete a persistent session of `owner` (`docs/internals/adr/0075`).
     ///
     /// # Errors
     /// `Denied` names the owner and the remedies; `Unavailable` if the catalog cannot be confirmed.

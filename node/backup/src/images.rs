@@ -1,5 +1,5 @@
 //! The firmware images of a backup: the names of their objects, and the index that decides when they expire
-//! (`docs/adr/0138`).
+//! (`docs/internals/adr/0138`).
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! Cluster backups: storage, upload and object formats (`docs/adr/0055`).
+//! Cluster backups: storage, upload and object formats (`docs/internals/adr/0055`).
 //!
 //! The backup store is a [`node_objectstore::BlobStore`]. [`writer`] is the per-node task that uploads to it, and
 //! [`inventory`] finds and verifies restore points. This crate opens no listeners and starts no cluster; the restore

@@ -1,4 +1,4 @@
-//! The query behind every telemetry chart (`docs/adr/0150`).
+//! The query behind every telemetry chart (`docs/internals/adr/0150`).
 //!
 //! A query *scans* the readings twice: by device, to rank lines and find extremes, and then by line and bucket. The
 //! scans run as SQL over shards, archive and rollups. If SQL is unavailable, named devices are read from their shards,

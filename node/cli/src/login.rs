@@ -64,7 +64,7 @@ async fn sign_in(client: &ApiClient, tenant: Option<String>) -> Result<ApiTokenV
     let failed = |error: ClientError| match error.status() {
         Some(_) => CliError {
             message: "the sign-in failed".to_owned(),
-            advice: "see docs/sso.md".to_owned(),
+            advice: "see docs/security/sso.md".to_owned(),
             ..error.into()
         },
         None => error.into(),

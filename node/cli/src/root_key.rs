@@ -45,7 +45,7 @@ pub async fn run(command: RootKeyCommand, output: OutputMode) -> Result<(), CliE
     let config = systemd::load_config(&args.config).map_err(bad_config)?;
     let lacks = |key| {
         CliError::new(Exit::BadInput, format!("{} has no {key}", args.config.display()))
-            .advise("see docs/encryption.md")
+            .advise("see docs/security/encryption.md")
     };
     let (security, kms) = (&config.security, config.security.kms.as_ref());
     let keyring = security

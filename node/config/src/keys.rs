@@ -1,5 +1,6 @@
 //! Declares every key once: to whom it belongs, when a change applies, what applies if nodes disagree
-//! (`docs/adr/0116`), and what a standby needs (`docs/adr/0136`). Defaults and ranges are in [`crate::schema`].
+//! (`docs/internals/adr/0116`), and what a standby needs (`docs/internals/adr/0136`). Defaults and ranges are in
+//! [`crate::schema`].
 
 use crate::shared::ValueType;
 use crate::{aliases, hints, NodeConfig};

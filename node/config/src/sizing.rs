@@ -1,5 +1,5 @@
 //! Derives the defaults that depend on the machine: the memory and connection limits, and RocksDB's cache, threads and
-//! open files. `docs/capacity-planning.md` lists the formulas.
+//! open files. `docs/operate/sizing.md` lists the formulas.
 
 use node_base::machine_resources::MachineResources;
 

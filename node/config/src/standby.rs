@@ -1,5 +1,6 @@
-//! Reduces each key that a tenant depends on to something that two stamps can compare (`docs/adr/0136`): an amount
-//! that the standby must reach, or items that it must have too. The result contains no secret, path or store address.
+//! Reduces each key that a tenant depends on to something that two stamps can compare (`docs/internals/adr/0136`): an
+//! amount that the standby must reach, or items that it must have too. The result contains no secret, path or store
+//! address.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;

@@ -1,4 +1,5 @@
-//! The capacity and cost forecast behind `holdfast cost`. It performs no I/O. `docs/cost.md` describes the model.
+//! The capacity and cost forecast behind `holdfast cost`. It performs no I/O. `docs/operate/cost.md` describes the
+//! model.
 
 mod clouds;
 mod forecast;

@@ -12,7 +12,7 @@ use crate::workload::FleetWorkload;
 pub const REPLICAS: f64 = 3.0;
 /// The share of a node's CPU, memory and disk that is planned for.
 const UTILIZATION_MAX: f64 = 0.7;
-/// The upper limits in `docs/capacity-planning.md`.
+/// The upper limits in `docs/operate/sizing.md`.
 const BUFFER_BYTES_MAX: f64 = 1.3 * GB;
 const TLS_CONNECTION_BYTES: f64 = 21e3;
 const CONNECTION_BYTES: f64 = 12e3;

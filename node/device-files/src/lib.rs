@@ -1,5 +1,5 @@
 //! The files of device imports and exports: CSV, JSON Lines, and the export format of Azure IoT Hub. The CLI and the
-//! HTTP API, which the console uses, both read files with this crate (`docs/adr/0137`).
+//! HTTP API, which the console uses, both read files with this crate (`docs/internals/adr/0137`).
 //!
 //! A malformed file fails when it is opened, before anything is imported; an invalid device fails only its own line.
 #![allow(clippy::disallowed_types)] // the order of hash maps is never observed

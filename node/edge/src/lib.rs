@@ -1,4 +1,4 @@
-//! Edge nodes: single nodes that serve devices without their uplink (`docs/adr/0098`).
+//! Edge nodes: single nodes that serve devices without their uplink (`docs/internals/adr/0098`).
 //!
 //! [`EdgeHub`] runs on every upstream node, and [`EdgeUplink`] on the edge. The edge sends all requests of the
 //! [`protocol`]. Both keep their durable state in device actors and in the edge's buffer, so either may stop at any time.

@@ -1,4 +1,5 @@
-//! The part of the [`crate::protocol`] that concerns the trust between an edge and its devices (`docs/adr/0144`).
+//! The part of the [`crate::protocol`] that concerns the trust between an edge and its devices
+//! (`docs/internals/adr/0144`).
 //!
 //! An upstream that does not support these requests responds with [`crate::protocol::EdgeError::Invalid`].
 

@@ -1,4 +1,4 @@
-//! Erases the data of devices from every storage tier (`docs/adr/0095`).
+//! Erases the data of devices from every storage tier (`docs/internals/adr/0095`).
 //!
 //! An erasure is a record in the catalog. The coordinator on the catalog's leader repeats its unfinished steps, all of
 //! which are idempotent, until every tier has confirmed.

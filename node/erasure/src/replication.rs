@@ -1,4 +1,4 @@
-//! The steps of an erasure for a tenant that is replicated to another stamp (`docs/adr/0096`).
+//! The steps of an erasure for a tenant that is replicated to another stamp (`docs/internals/adr/0096`).
 //!
 //! The active stamp erases the rows, and the standby receives that as any other change. Each stamp then purges its own
 //! files, archive and backups under its own copy of the record. The original is done only when the copy is. A stamp

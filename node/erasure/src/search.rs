@@ -1,4 +1,4 @@
-//! Searches every tier without changing it, for dry runs and verification (`docs/adr/0130`).
+//! Searches every tier without changing it, for dry runs and verification (`docs/internals/adr/0130`).
 
 use std::collections::{BTreeMap, BTreeSet};
 

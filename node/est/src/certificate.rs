@@ -1,4 +1,4 @@
-//! Signs device certificates, and recognizes them later without a record (`docs/adr/0119`).
+//! Signs device certificates, and recognizes them later without a record (`docs/internals/adr/0119`).
 //!
 //! A serial number has 20 bytes: the byte 1, the time of issue in milliseconds (6 bytes), and a MAC of that time and of
 //! all later fields of the certificate (13 bytes).

@@ -1,5 +1,5 @@
 //! Device certificates: a CA per tenant, and enrollment over EST (RFC 7030). `node/http` serves the endpoints. The
-//! design is in `docs/adr/0101`.
+//! design is in `docs/internals/adr/0101`.
 
 pub mod ca;
 mod certificate;

@@ -1,6 +1,6 @@
 //! The period after a restore or a failover in which a device may renew with a certificate whose record was lost
-//! (`docs/adr/0119`). Every node derives it from the catalog at once. The catalog's leader then stores it with the CA,
-//! so that it is audited and survives the next restore or failover.
+//! (`docs/internals/adr/0119`). Every node derives it from the catalog at once. The catalog's leader then stores it
+//! with the CA, so that it is audited and survives the next restore or failover.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

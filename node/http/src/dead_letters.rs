@@ -1,4 +1,4 @@
-//! The dead letters of routes: list, show, replay and purge (`docs/adr/0072`).
+//! The dead letters of routes: list, show, replay and purge (`docs/internals/adr/0072`).
 
 use actix_web::{web, HttpResponse};
 use actors::feed::{DecodedFeedRecord, FeedTopic};

@@ -1,4 +1,4 @@
-//! Drill endpoints: list the built-in drills, and start, monitor and stop runs. See `docs/chaos.md`.
+//! Drill endpoints: list the built-in drills, and start, monitor and stop runs. See `docs/testing/drills.md`.
 
 use actix_web::{web, HttpResponse};
 use node_api::drills::{DrillList, DrillRequest, DrillRun, DrillTarget, LoadTestRequest, RunDetail, RunList, RunState};

@@ -1,4 +1,4 @@
-//! Finds the backlogs that devices send over HTTP after a disruption, for the ingest SLOs (`docs/adr/0148`).
+//! Finds the backlogs that devices send over HTTP after a disruption, for the ingest SLOs (`docs/internals/adr/0148`).
 //!
 //! No reconnect shows that a device was cut off. Its requests must follow each other at once, after a silence that is
 //! unusual in its stored telemetry.

@@ -1,5 +1,5 @@
 //! Counts the telemetry requests that are turned away before their handler, and serves the node's own listener probe
-//! (`docs/adr/0148`).
+//! (`docs/internals/adr/0148`).
 
 use actix_web::dev::ServiceRequest;
 use actix_web::{web, HttpMessage as _, HttpResponse, ResponseError as _};

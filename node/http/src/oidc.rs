@@ -156,7 +156,7 @@ fn provider(app: &HttpAppState) -> Result<Arc<OidcProvider>, HttpProblem> {
     let disabled = || {
         HttpProblem::new(
             ProblemKind::NotConfigured,
-            "single sign-on is not configured on this node; see docs/sso.md",
+            "single sign-on is not configured on this node; see docs/security/sso.md",
         )
     };
     let provider = app.live.oidc().ok_or_else(disabled)?;

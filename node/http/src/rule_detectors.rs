@@ -1,4 +1,4 @@
-//! Chooses the anomaly detector of a submitted rule, for storing it and for backtests (`docs/adr/0153`).
+//! Chooses the anomaly detector of a submitted rule, for storing it and for backtests (`docs/internals/adr/0153`).
 
 use actors::rules::{DetectorKind, Rule};
 use node_backend::DefinitionError;

@@ -1,5 +1,5 @@
-//! HTTP behaviour while this node's catalog is stale (`docs/adr/0070`). Any response that a newer catalog could
-//! contradict is replaced by 503. Diagnostic endpoints stay available.
+//! HTTP behaviour while this node's catalog is stale (`docs/internals/adr/0070`). Any response that a newer catalog
+//! could contradict is replaced by 503. Diagnostic endpoints stay available.
 
 use std::future::pending;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Serves the feeds of all shards to Kafka clients (`docs/adr/0059`).
+//! Serves the feeds of all shards to Kafka clients (`docs/internals/adr/0059`).
 //!
 //! Each feed topic is a Kafka topic, and each shard is a partition. [`server`] accepts connections, [`connection`]
 //! serves one client, [`wire`] is the codec, and [`groups`] coordinates consumer groups. This crate does not depend on

@@ -1,4 +1,4 @@
-//! The link between stamps (`docs/adr/0096`), and from an [`edge`] to its upstream cluster.
+//! The link between stamps (`docs/internals/adr/0096`), and from an [`edge`] to its upstream cluster.
 //!
 //! A connection is a WebSocket to the other stamp's HTTP API, so it passes load balancers and needs no further port.
 //! Inside it runs TLS 1.3 with a raw public key on each side. Requests and responses are frames with an id.

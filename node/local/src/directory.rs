@@ -110,7 +110,7 @@ impl ClusterDirectory {
                     path.display()
                 ),
             )
-            .advise("connect to one of its nodes with --url, --ca and --token (docs/production.md)")),
+            .advise("connect to one of its nodes with --url, --ca and --token (docs/operate/production.md)")),
             None => Err(
                 CliError::new(Exit::Unavailable, format!("there is no cluster in {}", path.display()))
                     .because(format!("it contains no {FILE}"))

@@ -147,7 +147,7 @@ mod tests {
         invited(&directory);
     }
 
-    /// Applies the changes that docs/grow.md describes for nodes on different machines.
+    /// Applies the changes that docs/operate/scaling.md describes for nodes on different machines.
     #[test]
     fn documented_two_machine_setup_is_valid() {
         let temp = tempfile::tempdir().expect("a directory");

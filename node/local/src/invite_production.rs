@@ -140,7 +140,7 @@ impl NodeFilesTemplate {
                 Exit::BadInput,
                 format!("{} has no listen.https", self.config.file.display()),
             )
-            .advise("add the machine manually (docs/grow.md)")
+            .advise("add the machine manually (docs/operate/scaling.md)")
         })?;
         let seed = |host: String| SeedNode {
             address: NodeAddress::new(&host, https.port()),

@@ -187,7 +187,8 @@ impl JoinInstructions {
             "a replacement node must join. On the host of node {id}, stop its process (`systemctl stop holdfast`), \
              then run these commands with the path of its configuration:\n\n    {rejoin}\n    {start}\n\n\
              Without systemd: `holdfast node --config FILE`. Its data is moved aside, not deleted. A new host needs \
-             its own node.toml first: docs/grow.md. The token is valid until {}. If you rerun the repair after \
+             its own node.toml first: docs/operate/scaling.md. The token is valid until {}. If you rerun the \
+             repair after \
              stopping that process, add --replace. From feature level 3, it is enough to start the host with an \
              empty data directory.\n",
             self.until

@@ -1,4 +1,5 @@
-//! `holdfast edge agent`: runs the signed programs that an edge's `desired.modules` names (`docs/edge-modules.md`).
+//! `holdfast edge agent`: runs the signed programs that an edge's `desired.modules` names
+//! (`docs/operate/edge-modules.md`).
 //!
 //! The agent is a separate process, because switching users needs privileges that the node must not have. It uses only
 //! the node's HTTP API, and runs only what a key in a local file has signed.

@@ -1,5 +1,5 @@
 //! Collects the backlogs that a device, and the children of a gateway device, send after a reconnect
-//! (`docs/adr/0148`).
+//! (`docs/internals/adr/0148`).
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};

@@ -1,4 +1,4 @@
-//! Decides whether a connection's telemetry accepts the batching delay (`docs/adr/0113`).
+//! Decides whether a connection's telemetry accepts the batching delay (`docs/internals/adr/0113`).
 //!
 //! A client that sends again right after each response is limited by latency, so a delay would lower its throughput. A
 //! client that pauses between its messages loses none.

@@ -1,4 +1,4 @@
-//! The QoS 2 exchanges of a connection (`docs/adr/0154`): PUBLISH, PUBREC, PUBREL, PUBCOMP.
+//! The QoS 2 exchanges of a connection (`docs/internals/adr/0154`): PUBLISH, PUBREC, PUBREL, PUBCOMP.
 //!
 //! A QoS 2 publish is processed like one with QoS 1, in any dialect. This module wraps the command that stores it, so
 //! that the packet ID is committed with it, turns its PUBACK into a PUBREC, and commits the release before PUBCOMP. The

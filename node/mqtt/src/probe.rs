@@ -1,4 +1,4 @@
-//! Serves the node's own listener probe (`docs/adr/0148`). It is admitted like a device, but has no session.
+//! Serves the node's own listener probe (`docs/internals/adr/0148`). It is admitted like a device, but has no session.
 
 use std::future::poll_fn;
 

@@ -1,5 +1,6 @@
-//! Single sign-on with OpenID Connect: the authorization code flow with PKCE, and the device flow (`docs/adr/0100`).
-//! This crate establishes who a person is and which role applies. `node/http` then issues an API token.
+//! Single sign-on with OpenID Connect: the authorization code flow with PKCE, and the device flow
+//! (`docs/internals/adr/0100`). This crate establishes who a person is and which role applies. `node/http` then issues
+//! an API token.
 
 mod client;
 mod device_flow;

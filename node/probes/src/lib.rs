@@ -1,5 +1,5 @@
-//! Probes the external services that a node depends on, and renews its Vault token (`docs/adr/0120`). It also probes
-//! the node's own listeners.
+//! Probes the external services that a node depends on, and renews its Vault token (`docs/internals/adr/0120`). It also
+//! probes the node's own listeners.
 //!
 //! The results never reach the node's health conditions: all nodes share these services, so moving leaders or devices
 //! would not help.

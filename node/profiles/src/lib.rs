@@ -1,5 +1,5 @@
 //! Device profiles: files that map the topics of a finished device to telemetry, twin, presence, messages and methods
-//! (`docs/adr/0155`).
+//! (`docs/internals/adr/0155`).
 //!
 //! Everything here is pure. [`Profile::interpret`] tells what a publish means, and the `render_` methods produce the
 //! topic and payload of a downlink. A topic never selects the device: it can name only a child, and the caller checks

@@ -1,4 +1,4 @@
-//! The unreplicated changes that could not be reapplied after a failover (`docs/adr/0134`).
+//! The unreplicated changes that could not be reapplied after a failover (`docs/internals/adr/0134`).
 //!
 //! A device's conflicts are rows of its shard. The others, and all while a stamp is below feature level 3, are
 //! definitions in the catalog. Both follow the tenant to its standby. `store` writes and counts them, `list` reads and

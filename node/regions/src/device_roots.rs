@@ -1,6 +1,6 @@
 //! Records the device CAs of each stamp that has served a tenant, so that this stamp trusts them for that tenant and
-//! no other (`docs/adr/0140`). A record follows the stamp's configuration while the two share the tenant, and stays
-//! when that stamp is lost or unlinked.
+//! no other (`docs/internals/adr/0140`). A record follows the stamp's configuration while the two share the tenant, and
+//! stays when that stamp is lost or unlinked.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

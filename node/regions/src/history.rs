@@ -1,5 +1,5 @@
 //! Carries the requests between the archives of two stamps, and reports whether the standby has the archived history
-//! (`docs/adr/0135`).
+//! (`docs/internals/adr/0135`).
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Replicates tenants between linked clusters, called *stamps* (`docs/adr/0096`).
+//! Replicates tenants between linked clusters, called *stamps* (`docs/internals/adr/0096`).
 //!
 //! The catalog records what each tenant should be here, and the service makes it so. It has no durable state of its
 //! own, and every step is conditional, so any node can continue after any failure.

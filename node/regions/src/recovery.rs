@@ -1,8 +1,8 @@
 //! Recovers what the previously active stamp had acknowledged but not replicated, once it is back and fenced.
 //!
 //! Each shard's leader reads the rest of that stamp's log page by page. Telemetry is stored once, under a key that names
-//! the page. Twins are merged by property (`docs/adr/0134`), and for other changes the final value counts, so repeating
-//! a page has no further effect.
+//! the page. Twins are merged by property (`docs/internals/adr/0134`), and for other changes the final value counts, so
+//! repeating a page has no further effect.
 
 mod catalog;
 mod device;

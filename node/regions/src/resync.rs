@@ -1,5 +1,5 @@
-//! Brings an outdated copy of a shard up to date without deleting it first (`docs/adr/0133`). The standby's leader drives
-//! it, and the node of the active stamp that holds the snapshot answers.
+//! Brings an outdated copy of a shard up to date without deleting it first (`docs/internals/adr/0133`). The standby's
+//! leader drives it, and the node of the active stamp that holds the snapshot answers.
 
 use std::sync::Arc;
 

@@ -1,5 +1,6 @@
 //! Records the retention of the other stamp for each replicated tenant, so that it still counts after that stamp is lost
-//! or unlinked (`docs/adr/0116`). The settings service applies the records, and deletes those that no longer matter.
+//! or unlinked (`docs/internals/adr/0116`). The settings service applies the records, and deletes those that no longer
+//! matter.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

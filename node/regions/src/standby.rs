@@ -320,7 +320,7 @@ impl StampService {
                 };
                 let advice = if known.id == TenantId::DEFAULT {
                     "Rename one of the two with `holdfast backup restore --rename-default NAME`, which keeps its \
-                     history and identities (docs/disaster-recovery.md)"
+                     history and identities (docs/operate/region-failover.md)"
                 } else {
                     "Move the devices of one to a new tenant, with `holdfast device export --credentials` and \
                      `import`; its history stays behind"

@@ -1,5 +1,5 @@
 //! Carries the requests between the upload stores of two stamps, and reports whether each has the other's files
-//! (`docs/adr/0139`).
+//! (`docs/internals/adr/0139`).
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, OnceLock};

@@ -28,7 +28,7 @@ enum RewrapOutcome {
 
 #[derive(Debug, thiserror::Error)]
 pub enum RewrapError {
-    #[error("this cluster has no root key, so keys are stored unwrapped; see docs/encryption.md")]
+    #[error("this cluster has no root key, so keys are stored unwrapped; see docs/security/encryption.md")]
     NoRootKey,
     #[error(
         "this node wraps keys with the root key {local}, but the cluster uses {in_use}. This is temporary after a \

@@ -1,4 +1,4 @@
-//! Reads and changes the dead letters of a tenant's routes at the shard leaders (`docs/adr/0072`).
+//! Reads and changes the dead letters of a tenant's routes at the shard leaders (`docs/internals/adr/0072`).
 
 use std::collections::BTreeMap;
 use std::time::Duration;

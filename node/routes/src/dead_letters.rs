@@ -1,5 +1,5 @@
 //! Stores the records that a route skips, replays them on request, and exports the sizes of the lists
-//! (`docs/adr/0072`). The lists are state of the shards; this module keeps nothing durable.
+//! (`docs/internals/adr/0072`). The lists are state of the shards; this module keeps nothing durable.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

@@ -1,5 +1,5 @@
-//! Routes forward feed records to a webhook, a Kafka cluster or an MQTT broker (`docs/adr/0063`). [`notifications`]
-//! delivers alarm notifications, including by email.
+//! Routes forward feed records to a webhook, a Kafka cluster or an MQTT broker (`docs/internals/adr/0063`).
+//! [`notifications`] delivers alarm notifications, including by email.
 //!
 //! [`service`] watches the route definitions and starts a [`worker`] for each route, which manages the shards that this
 //! node leads. A [`forwarder`] reads one shard and passes batches to an [`sink`]. This crate does not depend on how

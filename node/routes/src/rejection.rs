@@ -1,4 +1,4 @@
-//! Distinguishes a bad record from a destination that rejects everything (`docs/adr/0072`).
+//! Distinguishes a bad record from a destination that rejects everything (`docs/internals/adr/0072`).
 //!
 //! A record is skipped only if the destination accepted another record between two rejections of it. This module holds
 //! that state for one shard and does no I/O.

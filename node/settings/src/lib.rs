@@ -1,4 +1,4 @@
-//! The settings of the cluster and its tenants (`docs/adr/0116`). [`node_config::keys`] declares the keys and
+//! The settings of the cluster and its tenants (`docs/internals/adr/0116`). [`node_config::keys`] declares the keys and
 //! [`node_config::shared`] combines their values; this crate stores them in the catalog and keeps each node up to date.
 
 mod change;

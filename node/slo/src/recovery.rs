@@ -1,5 +1,5 @@
 //! Counts a message once if it fails first and arrives after a reconnect, and tells a restarted node when the outage
-//! began (`docs/adr/0148`).
+//! began (`docs/internals/adr/0148`).
 
 use std::time::Duration;
 

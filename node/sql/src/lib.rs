@@ -1,4 +1,4 @@
-//! Serves SQL queries over HTTP and the PostgreSQL protocol (`docs/adr/0094`).
+//! Serves SQL queries over HTTP and the PostgreSQL protocol (`docs/internals/adr/0094`).
 //!
 //! `holdfast-worker` processes plan and execute the queries. This crate admits them, enforces their limits, supplies
 //! one tenant's data, and keeps the state of PostgreSQL sessions.

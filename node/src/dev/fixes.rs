@@ -73,7 +73,8 @@ static FIXES: &[RejectionFix] = &[
         "use another device id, and see `holdfast status {dir}`"),
     // Authentication.
     fix(&["not-from-this-machine"], "a development node accepts only clients on this machine",
-        "connect from this machine to 127.0.0.1 (from a container: use the host's network), or see docs/production.md"),
+        "connect from this machine to 127.0.0.1 (from a container: use the host's network), or see \
+         docs/operate/production.md"),
     fix(&["unknown-host"], "the host in the user name is unknown",
         "use a host of the tenant or of azure.hub_hosts, or omit the user name"),
     fix(&["unknown-tenant"], "the user name or a header names a tenant that is unknown or disabled",

@@ -1,4 +1,4 @@
-//! Records outside the data directory that this host has had a node (`rejoin.host_file`, `docs/adr/0117`).
+//! Records outside the data directory that this host has had a node (`rejoin.host_file`, `docs/internals/adr/0117`).
 //!
 //! An empty data directory does not show whether its cluster is new, its disk was lost, or its disk is not mounted.
 //! The host file does.
@@ -96,7 +96,8 @@ pub fn maintain(config: &NodeConfig, cluster: &Cluster) {
                     let detail = failure.filter(|_| is_needed).map(|error| {
                         let file = file.display();
                         format!(
-                            "cannot write {file}: {error}; create it as an empty file, see docs/repair.md#host-file"
+                            "cannot write {file}: {error}; create it as an empty file, see \
+                             docs/operate/repair.md#host-file"
                         )
                     });
                     cluster.health().report(UnhealthyReason::HostFile, detail);

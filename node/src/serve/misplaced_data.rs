@@ -52,7 +52,7 @@ pub fn warn_if_backups_exist(config: &NodeConfig) {
             tracing::warn!(
                 backups = backups.len(),
                 "starting with an empty data directory although this cluster id has backups; if the cluster was \
-                 lost, stop the node, move its data directory away and restore it (docs/backup.md)"
+                 lost, stop the node, move its data directory away and restore it (docs/operate/backup.md)"
             );
         }
     });

@@ -1,4 +1,4 @@
-//! Test runs: leased records through which load tests and drills own what they create (`docs/adr/0121`).
+//! Test runs: leased records through which load tests and drills own what they create (`docs/internals/adr/0121`).
 //!
 //! Any node changes a record for a caller. The catalog's leader expires the leases and removes what ended runs own.
 

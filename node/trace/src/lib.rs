@@ -1,5 +1,5 @@
-//! Device traces (`docs/adr/0118`). Protocols report events to a [`DeviceTracer`], each node buffers them, and the
-//! node that serves the operator polls all buffers with a [`TraceCollector`]. Nothing is stored.
+//! Device traces (`docs/internals/adr/0118`). Protocols report events to a [`DeviceTracer`], each node buffers them,
+//! and the node that serves the operator polls all buffers with a [`TraceCollector`]. Nothing is stored.
 //!
 //! Like logs and metrics, the buffers belong to the process, so that a connection needs no handle to them.
 #![allow(clippy::disallowed_methods)] // traces measure real time

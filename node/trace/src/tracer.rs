@@ -13,7 +13,7 @@ use cluster::requests::device_trace::DeviceTraceRecord;
 use crate::buffers::{self, is_active, TraceBuffer};
 use crate::redact;
 
-/// `docs/device-trace.md` describes each kind.
+/// `docs/devices/trace.md` describes each kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TraceEventKind {
     Started,

@@ -1,5 +1,5 @@
-//! Metered usage (`docs/adr/0104`). The shards count it while they apply events; this crate records what no event does,
-//! and turns the counts into reports.
+//! Metered usage (`docs/internals/adr/0104`). The shards count it while they apply events; this crate records what no
+//! event does, and turns the counts into reports.
 
 mod chatty;
 mod csv;

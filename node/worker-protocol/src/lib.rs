@@ -1,4 +1,4 @@
-//! The interface between a node and its `holdfast-worker` processes (`docs/adr/0092`).
+//! The interface between a node and its `holdfast-worker` processes (`docs/internals/adr/0092`).
 //!
 //! A node starts `holdfast-worker files|sql --protocol N --memory-bytes N` with an empty environment and a Unix socket
 //! as standard input. The worker has no credentials: it reads and writes only through the node. Messages are

@@ -1,4 +1,4 @@
-//! Messages on their way to a worker (`docs/adr/0132`).
+//! Messages on their way to a worker (`docs/internals/adr/0132`).
 //!
 //! JSON messages travel as the shards store them, in compressed packs of one device each. The node has already decided
 //! everything about them that is not in those bytes. Other messages travel as rows.

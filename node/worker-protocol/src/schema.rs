@@ -1,5 +1,5 @@
 //! Maps JSON fields to columns. A column never changes its id, field or type, and ids are not reused, so every file can
-//! be read with the newest schema (`docs/adr/0127`).
+//! be read with the newest schema (`docs/internals/adr/0127`).
 //!
 //! The manifest stores these types as JSON.
 

@@ -1,4 +1,5 @@
-//! Messages of `holdfast-worker sql`, which runs one query at a time and keeps no session state (`docs/adr/0094`).
+//! Messages of `holdfast-worker sql`, which runs one query at a time and keeps no session state
+//! (`docs/internals/adr/0094`).
 //!
 //! The node sends [`SqlWorkerSettings`], then [`SqlCommand`]s. The worker sends `(query number, SqlWorkerMessage)`. If
 //! the node cannot serve a [`DataRequest`], or the query is cancelled, it kills the worker.

@@ -1,5 +1,5 @@
 //! The controller's side of a test run: the leased record through which the cluster knows what a load test, a drill or
-//! a fault has created, and removes it (`docs/adr/0121`).
+//! a fault has created, and removes it (`docs/internals/adr/0121`).
 
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};

@@ -1,5 +1,5 @@
 //! `simulate`: runs whole clusters in one thread, with clocks, network, disks and randomness derived from a seed. See
-//! `docs/simulation.md`.
+//! `docs/internals/simulation.md`.
 
 mod coverage;
 mod faults;

@@ -1,4 +1,4 @@
-//! The dependencies between crates and modules, as `docs/ARCHITECTURE.md` describes them.
+//! The dependencies between crates and modules, as `docs/internals/architecture.md` describes them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +10,7 @@ fn read(path: &str) -> String {
 
 /// The layer and folder of each crate in the table of the architecture page.
 fn documented_crates() -> Vec<(String, String)> {
-    let page = read("docs/ARCHITECTURE.md");
+    let page = read("docs/internals/architecture.md");
     let (_, table) = page.split_once("| Layer | Crate |").unwrap();
     let mut layer = "";
     let mut crates = Vec::new();
@@ -52,7 +52,10 @@ fn every_crate_is_documented() {
         let folder = manifest.parent().unwrap().strip_prefix(root()).unwrap();
         let is_listed = crates.iter().any(|(_, listed)| folder.as_os_str() == listed.as_str());
         let is_workspace = folder.as_os_str().is_empty() || folder.starts_with("node/worker");
-        assert!(is_listed || is_workspace, "add {folder:?} to docs/ARCHITECTURE.md");
+        assert!(
+            is_listed || is_workspace,
+            "add {folder:?} to docs/internals/architecture.md"
+        );
     }
 }
 

@@ -1,4 +1,4 @@
-//! The server side of the firmware protocol (`docs/firmware-protocol.md`): writes the update request to
+//! The server side of the firmware protocol (`docs/devices/firmware-updates.md`): writes the update request to
 //! `desired.firmware`, and advances a job execution from the reports in `reported.firmware`.
 
 use super::executions::{text, truncate_detail};

@@ -1,5 +1,5 @@
 //! Decisions about a device's model. An announced model takes precedence over an explicit assignment, and that over a
-//! standing one (`docs/adr/0149`).
+//! standing one (`docs/internals/adr/0149`).
 
 use std::convert::Infallible;
 

@@ -1,5 +1,5 @@
 //! Keeps the latest Sparkplug B birth of a device, and applies it to deaths, commands, and data that its connection
-//! could not resolve (`docs/adr/0158`).
+//! could not resolve (`docs/internals/adr/0158`).
 
 use std::sync::Arc;
 

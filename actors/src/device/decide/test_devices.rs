@@ -1,4 +1,4 @@
-//! Decisions for the devices of test runs (`docs/adr/0121`).
+//! Decisions for the devices of test runs (`docs/internals/adr/0121`).
 //!
 //! The enrollment record of such a device names its run. It is written with the registration and deleted with it, so a
 //! device that is registered again under the same id belongs to no run.

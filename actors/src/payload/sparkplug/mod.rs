@@ -1,4 +1,4 @@
-//! Sparkplug B payloads (`docs/adr/0158`).
+//! Sparkplug B payloads (`docs/internals/adr/0158`).
 //!
 //! A data message names its metrics by aliases that an earlier birth declared. The declarations that it needs are stored
 //! beside it in [`METRICS_PROPERTY`], so that it can be decoded on read like any other payload.

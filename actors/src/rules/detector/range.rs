@@ -1,5 +1,5 @@
 //! The `range` detector: how far a value, or its moving average, lies outside the range of its history
-//! (`docs/adr/0103`).
+//! (`docs/internals/adr/0103`).
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,5 @@
-//! The `routine` detector: an excursion is normal once it has occurred twice within nine days (`docs/adr/0153`).
+//! The `routine` detector: an excursion is normal once it has occurred twice within nine days
+//! (`docs/internals/adr/0153`).
 //!
 //! The value and four moving averages each have a [`LearnedRange`]. The value finds an excursion that is too high, and
 //! the averages find one that is too long. The detector learns by counting values, so backlogs need no event time.

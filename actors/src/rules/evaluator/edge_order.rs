@@ -1,4 +1,4 @@
-//! Evaluates the readings of an edge's device by their order on the edge (`docs/adr/0147`).
+//! Evaluates the readings of an edge's device by their order on the edge (`docs/internals/adr/0147`).
 //!
 //! A reading that is the newest for its rule is evaluated on arrival, and remembered. A reading that such a one has
 //! overtaken goes to [`super::edge_replay`], and never to the current alarm or window.

@@ -1,4 +1,5 @@
-//! Applies an edited rule to a device's open alarm, window and deadlines, and clears alarms manually (`docs/adr/0080`).
+//! Applies an edited rule to a device's open alarm, window and deadlines, and clears alarms manually
+//! (`docs/internals/adr/0080`).
 //!
 //! Applying edits is idempotent: state that is up to date yields no event.
 

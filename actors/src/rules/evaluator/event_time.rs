@@ -1,7 +1,7 @@
 //! Evaluates rules by event time: the watermark, holds, and rules that evaluate each reading on arrival.
 //!
 //! A device's watermark is its newest event time minus the rule's `late`. While no newer reading arrives, it advances
-//! with the server's clock. See `docs/adr/0079` for the semantics and for the use of [`RuleTimers`].
+//! with the server's clock. See `docs/internals/adr/0079` for the semantics and for the use of [`RuleTimers`].
 
 use super::super::context::RuleInput;
 use super::super::definition::{RuleWindow, PANES_MAX};

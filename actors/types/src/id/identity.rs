@@ -1,6 +1,6 @@
-//! Identities that are stored like devices: modules and individual enrollments (`docs/adr/0101`), which require
-//! [`crate::level::Level::SECURITY`], and the aliases of logins (`docs/adr/0156`). Their ids contain a slash, which no
-//! device id does.
+//! Identities that are stored like devices: modules and individual enrollments (`docs/internals/adr/0101`), which
+//! require [`crate::level::Level::SECURITY`], and the aliases of logins (`docs/internals/adr/0156`). Their ids contain
+//! a slash, which no device id does.
 
 use super::{DeviceId, DeviceKey, InvalidDeviceId};
 

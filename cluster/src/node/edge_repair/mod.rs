@@ -1,4 +1,4 @@
-//! Repairs the data directory of an edge, which has no other replica (`docs/adr/0143`).
+//! Repairs the data directory of an edge, which has no other replica (`docs/internals/adr/0143`).
 //!
 //! The intact rows and log entries become a new state with an empty log. The buffer keeps its runs and numbers, lost
 //! records are counted, and every device is fetched again. The corruption marker stays until the end, so an interrupted

@@ -1,4 +1,4 @@
-//! Lets a host that has lost its disk rejoin under a new node id (`docs/adr/0117`).
+//! Lets a host that has lost its disk rejoin under a new node id (`docs/internals/adr/0117`).
 //!
 //! The cluster calls the host, because an empty host may not know the current nodes. `monitor` is the caller, and
 //! `local_host` answers. `listener` answers in a process that cannot start a node until it has been called.

@@ -1,8 +1,8 @@
 //! A group's replicated state machine, stored in the node's state store.
 //!
 //! The effects of applied entries are buffered in memory and periodically *written back* in one atomic write together
-//! with the applied index (docs/adr/0028). Readers of rows must write back first. [`GroupApplication`] interprets
-//! application payloads; this module handles barriers and digest markers.
+//! with the applied index (docs/internals/adr/0028). Readers of rows must write back first. [`GroupApplication`]
+//! interprets application payloads; this module handles barriers and digest markers.
 
 mod application;
 mod digests;

@@ -1,7 +1,8 @@
 //! openraft's runtime: Tokio, with smaller channels.
 //!
 //! An entry passes through dozens of channels, and with many groups each is cold in the CPU's caches. Tokio's channels
-//! spread their state over many cache lines to avoid contention, which does not occur within a group (`docs/adr/0113`).
+//! spread their state over many cache lines to avoid contention, which does not occur within a group
+//! (`docs/internals/adr/0113`).
 
 mod queue;
 mod watch;

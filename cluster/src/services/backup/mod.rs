@@ -1,4 +1,4 @@
-//! Reads a cluster's data for backups, and restores data directories from them (`docs/adr/0055`).
+//! Reads a cluster's data for backups, and restores data directories from them (`docs/internals/adr/0055`).
 //!
 //! A backup of a Raft group consists of its rows at one log position ([`FullBackup`]) and the committed log entries
 //! after it ([`BackupSource::entries`]). This module does not know where backups are stored or how their objects are

@@ -1,4 +1,5 @@
-//! Gives the tenant `default` of a restored state another name and id (`docs/adr/0140`). Every row stays in its shard.
+//! Gives the tenant `default` of a restored state another name and id (`docs/internals/adr/0140`). Every row stays in
+//! its shard.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -1,4 +1,4 @@
-//! Gives a restored state more shards (`docs/adr/0096`).
+//! Gives a restored state more shards (`docs/internals/adr/0096`).
 
 use std::collections::BTreeSet;
 use std::io;

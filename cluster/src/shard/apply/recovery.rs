@@ -1,4 +1,4 @@
-//! Applies what a failback stores in a shard: the forks of twins, and conflicts (`docs/adr/0134`).
+//! Applies what a failback stores in a shard: the forks of twins, and conflicts (`docs/internals/adr/0134`).
 
 use std::io;
 use std::sync::atomic::Ordering;

@@ -1,5 +1,5 @@
 //! Meters what no applied item counts by itself: active devices, failovers, and the traffic of a shard that is being
-//! divided (`docs/adr/0152`).
+//! divided (`docs/internals/adr/0152`).
 
 use std::io;
 

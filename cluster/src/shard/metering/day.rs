@@ -1,5 +1,5 @@
 //! The stored form of one UTC day of a tenant's usage in a shard: the state at its start, followed by the changes of
-//! each quarter-hour that had an event (`docs/adr/0152`). The order of fields is part of the storage format.
+//! each quarter-hour that had an event (`docs/internals/adr/0152`). The order of fields is part of the storage format.
 
 use std::collections::BTreeMap;
 use std::io;

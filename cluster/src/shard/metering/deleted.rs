@@ -1,5 +1,5 @@
 //! The last activity of deleted devices, so that an id that is registered again counts once in a period, and resharding
-//! can hand it over (`docs/adr/0152`). A row has a hash of the id, and exists until the id is active again.
+//! can hand it over (`docs/internals/adr/0152`). A row has a hash of the id, and exists until the id is active again.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -1,6 +1,6 @@
 //! An index of the finished days that are expensive to read: the state at the midnight of each time zone. The midnights
-//! of one zone are adjacent, so a year of days is a few short scans (`docs/adr/0152`). A boundary without a row is read
-//! from its day, with the same result.
+//! of one zone are adjacent, so a year of days is a few short scans (`docs/internals/adr/0152`). A boundary without a
+//! row is read from its day, with the same result.
 
 use std::io;
 

@@ -1,5 +1,5 @@
 //! Counts usage while entries are applied, so that replicas, standbys and restores agree, and a deduplicated retry
-//! counts once (`docs/adr/0104`).
+//! counts once (`docs/internals/adr/0104`).
 
 mod day;
 mod deleted;

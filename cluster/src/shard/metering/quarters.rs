@@ -1,4 +1,4 @@
-//! Divides a tenant's usage in a shard into quarter-hours, and counts its devices (`docs/adr/0152`).
+//! Divides a tenant's usage in a shard into quarter-hours, and counts its devices (`docs/internals/adr/0152`).
 //!
 //! The ledger knows how many devices were last active in each quarter-hour. The active devices of a period are those
 //! whose last activity, as of its end, is not before its start.

@@ -1,5 +1,5 @@
 //! What a shard remembers across forced failovers, so that each stamp recovers the other's writes exactly once however
-//! often they take over in turn (`docs/adr/0133`). Stored, and requires [`actors::level::Level::RESYNC`].
+//! often they take over in turn (`docs/internals/adr/0133`). Stored, and requires [`actors::level::Level::RESYNC`].
 
 use actors::time::Timestamp;
 use serde::{Deserialize, Serialize};

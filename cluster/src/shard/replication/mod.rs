@@ -1,4 +1,4 @@
-//! A shard's part in replicating tenants between stamps (`docs/adr/0096`).
+//! A shard's part in replicating tenants between stamps (`docs/internals/adr/0096`).
 //!
 //! On the active stamp, every replica appends the tenant's applied changes to a replication [`log`]. The standby's
 //! leader fetches them, and proposes them and all changes of role as [`ReplicationCommand`]s. [`rows`] selects a

@@ -1,5 +1,5 @@
-//! Rebuilds a damaged store from the intact blocks of its table files (`docs/adr/0143`). RocksDB's own repair discards a
-//! whole file for one bad block.
+//! Rebuilds a damaged store from the intact blocks of its table files (`docs/internals/adr/0143`). RocksDB's own repair
+//! discards a whole file for one bad block.
 //!
 //! The files are merged by key and sequence number into a new store. Each is deleted once its rows are durable there, so
 //! little free space is needed, and an interrupted merge continues after the last key. A row whose newest version is

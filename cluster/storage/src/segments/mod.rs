@@ -1,7 +1,7 @@
 //! The log store on append-only segment files. Old files are recycled.
 //!
 //! Most entries live for seconds and only the tail is read, so a sorted store would rewrite them repeatedly for no
-//! benefit (docs/adr/0043).
+//! benefit (docs/internals/adr/0043).
 
 mod batch;
 mod files;

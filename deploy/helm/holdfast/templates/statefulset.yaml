@@ -68,7 +68,7 @@ spec:
           labelSelector:
             matchLabels: {{ $labels }}
       initContainers:
-        # Restores an empty volume while the ConfigMap {{ $name }}-restore exists (docs/backup.md).
+        # Restores an empty volume while the ConfigMap {{ $name }}-restore exists (docs/operate/backup.md).
         #
         # Keep this init container even if you never restore. While a postStart hook runs, the kubelet publishes the
         # pod's address only if one of its containers has already exited (kubernetes/kubernetes#85966). The hook
@@ -105,7 +105,7 @@ spec:
           args:
             - |
               export HOLDFAST_NODE_ID=$((${POD_NAME##*-} + 1))
-              # Without the zone label (docs/kubernetes.md), each pod is a separate zone.
+              # Without the zone label (docs/operate/kubernetes.md), each pod is a separate zone.
               export HOLDFAST_NODE_ZONE=${POD_ZONE:-zone-$HOLDFAST_NODE_ID}
               export HOLDFAST_CLUSTER_ADVERTISED_HOST=$POD_NAME.{{ $name }}-peers
               # Once the ConfigMap has this key, pods with empty volumes never create a new cluster.
@@ -127,8 +127,8 @@ spec:
             - name: HOLDFAST_TOKEN
               valueFrom: { secretKeyRef: { name: {{ $secret }}, key: operator-token } }
             {{- with .Values.extraEnv }}{{ toYaml . | nindent 12 }}{{ end }}
-          # The backup's location and keys, as HOLDFAST_BACKUP_* variables (docs/backup.md).
-          # Likewise the archive's, as HOLDFAST_ARCHIVE_* variables (docs/archive.md).
+          # The backup's location and keys, as HOLDFAST_BACKUP_* variables (docs/operate/backup.md).
+          # Likewise the archive's, as HOLDFAST_ARCHIVE_* variables (docs/data/archive.md).
           envFrom:
             - secretRef: { name: {{ $name }}-backup, optional: true }
             - secretRef: { name: {{ $name }}-archive, optional: true }

@@ -1,4 +1,4 @@
-//! Whether a model rejects the writes that contradict it, or only reports them (`docs/adr/0149`).
+//! Whether a model rejects the writes that contradict it, or only reports them (`docs/internals/adr/0149`).
 
 use actors::id::TenantId;
 use cluster::catalog::{

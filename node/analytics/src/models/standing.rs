@@ -1,5 +1,5 @@
 //! Applies changed standing assignments to existing devices. A device actor applies them itself whenever its device
-//! changes, so this service only visits the devices that do not (`docs/adr/0149`).
+//! changes, so this service only visits the devices that do not (`docs/internals/adr/0149`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;

@@ -1,5 +1,5 @@
 //! The columns of JSON fields: adds them for new fields, lets an operator change them, and brings older files up to
-//! date (`docs/adr/0127`).
+//! date (`docs/internals/adr/0127`).
 
 mod edit;
 mod files;

@@ -1,4 +1,4 @@
-//! The tenant's list of deletions, which serves erasures and retention policies (`docs/adr/0129`).
+//! The tenant's list of deletions, which serves erasures and retention policies (`docs/internals/adr/0129`).
 //!
 //! Queries apply a deletion as soon as it is listed. One node rewrites the files for all pending deletions together,
 //! waits for the queries that still read the old files, and deletes those.

@@ -1,4 +1,5 @@
-//! Knows the time of each device's newest archived row, so that a query for it skips all later files (`docs/adr/0131`).
+//! Knows the time of each device's newest archived row, so that a query for it skips all later files
+//! (`docs/internals/adr/0131`).
 //!
 //! The index is a list of sorted objects, *runs*. A commit adds one for its raw files, and then merges some of them. For
 //! every file with the index's generation and every device in it, some run has an entry that is at least as new as the

@@ -1,4 +1,5 @@
-//! Keeps each message once when a replicated tenant adopts files whose feed positions are uncertain (`docs/adr/0135`).
+//! Keeps each message once when a replicated tenant adopts files whose feed positions are uncertain
+//! (`docs/internals/adr/0135`).
 //!
 //! The other stamp archives its feeds first, so its positions are later than every adopted row. This stamp continues
 //! from there, and a merge adds the rows in between by their identity.

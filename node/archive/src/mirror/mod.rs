@@ -1,4 +1,4 @@
-//! Keeps the archives of a replicated tenant equal on both stamps (`docs/adr/0135`).
+//! Keeps the archives of a replicated tenant equal on both stamps (`docs/internals/adr/0135`).
 //!
 //! The standby copies the active stamp's files, columns and feed positions. Before it gives up files of its own, the
 //! active stamp takes over the rows that it lacks. Both run on the leader of the manifest's shard, and keep their

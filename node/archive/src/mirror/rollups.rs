@@ -1,4 +1,4 @@
-//! Keeps the rollups of a replicated tenant exact through a failover (`docs/adr/0141`).
+//! Keeps the rollups of a replicated tenant exact through a failover (`docs/internals/adr/0141`).
 //!
 //! Two archives can be compared row by row only while they have raw rows. So a stamp rolls up rows that are about to
 //! expire only once both stamps have them. Where that was not possible, queries of the rollups carry a notice.

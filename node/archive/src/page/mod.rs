@@ -1,4 +1,4 @@
-//! Turns a page of stored messages into chunks for a worker (`docs/adr/0132`).
+//! Turns a page of stored messages into chunks for a worker (`docs/internals/adr/0132`).
 //!
 //! Policies and event times are decided here for every message. A JSON message is only inspected, without allocating,
 //! and stays in its compressed pack. A message that a decoder applies to becomes rows.

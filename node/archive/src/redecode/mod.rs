@@ -1,4 +1,4 @@
-//! Decodes archived payloads again after a tenant's decoders have changed (`docs/adr/0128`).
+//! Decodes archived payloads again after a tenant's decoders have changed (`docs/internals/adr/0128`).
 //!
 //! Each raw file records what decoded it. A file with another record is read, and is rewritten only if one of its
 //! messages now has other rows.

@@ -1,4 +1,4 @@
-//! Searches the archive for the data of an erasure, independently of how deletions find it (`docs/adr/0130`).
+//! Searches the archive for the data of an erasure, independently of how deletions find it (`docs/internals/adr/0130`).
 //!
 //! A verification reads every Parquet object in the tenant's folder. It ignores pending deletions and the manifest's
 //! statistics, and includes the objects that the manifest does not list.

@@ -1,4 +1,4 @@
-//! Interprets a user name as the login of a device (`docs/adr/0156`).
+//! Interprets a user name as the login of a device (`docs/internals/adr/0156`).
 //!
 //! A login is looked up in exactly one tenant, which the client selects as it does for a client id. No tenant can
 //! therefore claim a name that the clients of another one use.

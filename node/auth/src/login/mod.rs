@@ -1,4 +1,4 @@
-//! Verifies the passwords of devices for MQTT and webhooks, and limits failed logins (`docs/adr/0157`).
+//! Verifies the passwords of devices for MQTT and webhooks, and limits failed logins (`docs/internals/adr/0157`).
 //!
 //! Failures count for a device together with the client's network. A stranger elsewhere therefore cannot lock a device
 //! out, and a misconfigured device does not affect its neighbours behind a NAT.

@@ -1,5 +1,5 @@
 //! Finds the device that a registration refers to. Registration ids are case-insensitive and device ids are not, so the
-//! device may exist under any spelling (`docs/adr/0119`).
+//! device may exist under any spelling (`docs/internals/adr/0119`).
 
 use std::collections::BTreeSet;
 use std::time::Duration;

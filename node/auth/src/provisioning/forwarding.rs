@@ -1,5 +1,5 @@
-//! Registration through an edge (`docs/adr/0144`). The edge passes the client's credentials on, and upstream verifies
-//! them. The serialized types are part of the edge protocol.
+//! Registration through an edge (`docs/internals/adr/0144`). The edge passes the client's credentials on, and upstream
+//! verifies them. The serialized types are part of the edge protocol.
 
 use std::future::Future;
 use std::net::{IpAddr, SocketAddr};

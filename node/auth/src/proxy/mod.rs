@@ -1,5 +1,5 @@
 //! Finds the address of a client behind a load balancer, from the PROXY protocol or `X-Forwarded-For`
-//! (`docs/adr/0118`).
+//! (`docs/internals/adr/0118`).
 //!
 //! Each mechanism has its own list of networks: a TCP proxy passes on whatever HTTP headers its client sends.
 

@@ -1,4 +1,4 @@
-//! The CA of one edge, which signs the certificate that the edge presents to its devices (`docs/adr/0144`).
+//! The CA of one edge, which signs the certificate that the edge presents to its devices (`docs/internals/adr/0144`).
 //!
 //! Upstream derives it from a seed whenever it is needed, and stores nothing. Devices trust the root for the lifetime
 //! of a site, so neither the derivation nor the root's fields may ever change.

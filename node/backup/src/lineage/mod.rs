@@ -1,4 +1,5 @@
-//! Tracks the ancestry of backups (`docs/adr/0067`). Erasure and retention follow the lineage, not the cluster id.
+//! Tracks the ancestry of backups (`docs/internals/adr/0067`). Erasure and retention follow the lineage, not the
+//! cluster id.
 //!
 //! A restore writes the ancestors into the restored state directory, and the restored nodes copy them into the manifest
 //! of their own backup.

@@ -1,5 +1,5 @@
 //! Copies the files that devices have uploaded from the original cluster's store to that of the restored one
-//! (`docs/adr/0139`). The backup has only the location, so deleted and expired files do not return.
+//! (`docs/internals/adr/0139`). The backup has only the location, so deleted and expired files do not return.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! Compares the catalog's erasures with the erasure records in the store (`docs/adr/0076`). Part of the inventory.
+//! Compares the catalog's erasures with the erasure records in the store (`docs/internals/adr/0076`). Part of the
+//! inventory.
 //!
 //! Every node rewrites missing records. The catalog's leader also removes expired erasures from the catalog, and adds
 //! the records that it lacks, such as those of earlier versions.

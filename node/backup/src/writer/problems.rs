@@ -146,8 +146,8 @@ pub fn find(shared: &BackupWriterShared, inner: &BackupWriterState) -> Vec<Backu
                 rfc3339::text(backup.last_write)
             ),
             "to replace that cluster, stop the nodes, move their data directories away and restore it \
-             (docs/backup.md); if this cluster is meant to be a new one, set backup.ignore_other_clusters = true on \
-             every node",
+             (docs/operate/backup.md); if this cluster is meant to be a new one, set \
+             backup.ignore_other_clusters = true on every node",
         );
     }
     let root_keys = inventory.manifest.iter().flat_map(|manifest| &manifest.root_keys);

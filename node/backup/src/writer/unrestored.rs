@@ -1,4 +1,4 @@
-//! Detects a cluster that was started empty where a restore was probably intended (`docs/adr/0076`).
+//! Detects a cluster that was started empty where a restore was probably intended (`docs/internals/adr/0076`).
 //!
 //! The node cannot refuse to start instead: clusters may share a backup location and a cluster id.
 

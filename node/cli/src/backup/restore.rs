@@ -20,7 +20,7 @@ use crate::value_parsers;
 const DEVELOPMENT_DEFAULTS: &str = "warning: this local cluster uses development defaults, not the original \
      configuration: security.mode = \"development\", devices register themselves, backups are disabled, and the \
      default retention deletes older telemetry. Edit node-*/node.toml before the first start, or restore production \
-     nodes with --this-node (docs/backup.md)";
+     nodes with --this-node (docs/operate/backup.md)";
 
 #[derive(Args, Clone, Debug)]
 pub struct RestoreArgs {

@@ -215,7 +215,7 @@ fn run_scripted_drill(
     {
         let summary = format!("{} runs only once, on temporary clusters", drill.name);
         return Err(CliError::new(Exit::Usage, summary)
-            .advise("to test your own, follow docs/disaster-recovery.md or docs/edge.md"));
+            .advise("to test your own, follow docs/operate/region-failover.md or docs/operate/edge.md"));
     }
     if args.dry_run {
         super::list::describe(drill, output);

@@ -42,7 +42,7 @@ pub async fn probe(target: &ClusterAccess, output: OutputMode) -> Result<(), Cli
     if list.unavailable.is_empty() && list.items.iter().all(|it| it.state <= DependencyState::Warning) {
         return Ok(());
     }
-    Err(CliError::new(Exit::Unavailable, "not every probe succeeded").advise("see docs/dependencies.md"))
+    Err(CliError::new(Exit::Unavailable, "not every probe succeeded").advise("see docs/operate/dependency-probes.md"))
 }
 
 /// Does not repeat that a node is down or runs an older version.

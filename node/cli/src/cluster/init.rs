@@ -101,7 +101,7 @@ pub fn init(args: &ClusterInitArgs, output: OutputMode) -> Result<(), CliError> 
          \x20 shards      {}, fixed for this cluster; for another number, rerun now with --shards and a new \
          directory\n\x20 next node   holdfast cluster invite --dir {}\n\
          \x20             once this node is running: writes the files for the next one\n\
-         \x20 production  three machines and TLS: holdfast cluster init --help, docs/production.md",
+         \x20 production  three machines and TLS: holdfast cluster init --help, docs/operate/production.md",
         file.cluster_id,
         crate::shell::quote(node.config.display()),
         node.http,
@@ -143,11 +143,12 @@ fn init_production(plan: &production::ProductionPlan<'_>, output: OutputMode) ->
          \x20 check       holdfast status --url https://{} --ca {dir}/ca/ca.pem --token \"$(cat {dir}/token)\"\n\
          \x20 keep        {dir}/ca and {dir}/token secret: they grant full control of the cluster; nodes do not need \
          the CA directory\n\x20 keep        node-1/root_key and node-1/node.toml too: a restore needs them, and \
-         backups do not include them\n\x20 step-by-step guide, including a trial on one machine: docs/production.md",
+         backups do not include them\n\x20 step-by-step guide, including a trial on one machine: \
+         docs/operate/production.md",
         generated.nodes[0].https,
         dir = crate::shell::quote(dir.display()),
         restore = if plan.for_restore {
-            "  restore it  on each machine, as docs/backup.md describes\n"
+            "  restore it  on each machine, as docs/operate/backup.md describes\n"
         } else {
             ""
         },

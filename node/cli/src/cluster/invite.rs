@@ -33,7 +33,7 @@ pub async fn run(args: &InviteArgs, output: OutputMode) -> Result<(), CliError> 
         }
         (true, None) => Err(CliError::new(Exit::Usage, "no host was given for the new machine")
             .because(format!("{} contains the files of a production cluster", dir.display()))
-            .advise("add --node HOST (docs/grow.md)")),
+            .advise("add --node HOST (docs/operate/scaling.md)")),
         (false, Some(_)) => Err(CliError::new(Exit::Usage, "--node needs a production cluster")
             .because(format!("`cluster init --production` did not write {}", dir.display()))
             .advise("pass that directory with --dir, or omit --node")),
@@ -54,7 +54,7 @@ fn print_result(directory: &ClusterDirectory, node: &NodeEntry, until: &str, out
     }
     output::line(&format!(
         "node {} may join until {until}; its files are in {}\n\x20 start it    holdfast node --config {}\n\
-         \x20 other host  see docs/grow.md for the network settings of both nodes\n\
+         \x20 other host  see docs/operate/scaling.md for the network settings of both nodes\n\
          \x20 rebalance   holdfast cluster rebalance --dir {}",
         node.id,
         node.dir.display(),
@@ -73,7 +73,7 @@ fn print_host(InvitedHost { id, node_dir, until }: &InvitedHost, host: &str, out
         })),
         OutputMode::Table => output::advice(&format!(
             "node {id} may join until {until}\n\
-             \x20 copy        {} to {host}, and start the node there (docs/production.md)\n\
+             \x20 copy        {} to {host}, and start the node there (docs/operate/production.md)\n\
              \x20 then        holdfast cluster rebalance",
             node_dir.display()
         )),

@@ -159,7 +159,8 @@ pub enum ClusterCommand {
         after_help = "Example:\n  holdfast cluster invite --dir /var/lib/holdfast\n  holdfast node --config \
              /var/lib/holdfast/invited-2/node.toml\n  holdfast cluster invite --dir plant-7 --node node-4.example     \
              after `cluster init --production`\n\n\
-             For another machine, read docs/grow.md first: the node that `cluster init` creates is reachable\n\
+             For another machine, read docs/operate/scaling.md first: the node that `cluster init` creates is \
+             reachable\n\
              only from its own machine."
     )]
     Invite(invite::InviteArgs),
@@ -215,19 +216,20 @@ pub enum ClusterCommand {
     Rejoin(rejoin::RejoinArgs),
     /// Re-encrypt all stored keys with the current root key
     #[command(after_help = "Example:\n  holdfast cluster rewrap --dir /tmp/hf\n\n\
-             Step 3 of a root key rotation (docs/encryption.md): once it succeeds, the old root key can be\n\
+             Step 3 of a root key rotation (docs/security/encryption.md): once it succeeds, the old root key can be\n\
              removed. Sessions are not affected. If interrupted, the command can be run again.")]
     Rewrap(rewrap::RewrapArgs),
     /// Probe the KMS, the identity provider and the object stores from every node
     #[command(after_help = "Example:\n  holdfast cluster dependencies --dir /tmp/hf\n\n\
-             Exits with 69 if a probe fails or a node has no result (docs/dependencies.md).")]
+             Exits with 69 if a probe fails or a node has no result (docs/operate/dependency-probes.md).")]
     Dependencies(crate::device::ClusterTarget),
     /// Show the encryption at rest of each node
     #[command(after_help = "Example:\n  holdfast cluster encryption --dir /tmp/hf")]
     Encryption(crate::device::ClusterTarget),
     /// Rewrite all data with new data keys, while the nodes serve
     #[command(after_help = "Example:\n  holdfast cluster reencrypt --dir /tmp/hf\n\n\
-             Run it after enabling storage.encryption (docs/encryption.md). It can be interrupted and run again.")]
+             Run it after enabling storage.encryption (docs/security/encryption.md). It can be interrupted and \
+             run again.")]
     Reencrypt(encryption::ReencryptArgs),
     /// Distribute replicas and leaders evenly, and show the progress
     #[command(after_help = "Example:\n  holdfast cluster rebalance --dir /tmp/hf\n\n\

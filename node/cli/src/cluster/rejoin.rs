@@ -36,7 +36,7 @@ pub fn rejoin(args: &RejoinArgs, output: OutputMode) -> Result<(), CliError> {
         output::warn(
             "the node's certificate contains its old id: the first start prints the new id and exits with code 65. \
              Then run `holdfast cert issue --node ID …`, install the certificate and start the node again \
-             (docs/repair.md)",
+             (docs/operate/repair.md)",
         );
     }
     Ok(())

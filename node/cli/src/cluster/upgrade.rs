@@ -42,7 +42,7 @@ pub async fn upgrade(args: UpgradeArgs, output: OutputMode) -> Result<(), CliErr
     if args.target.url.is_some() {
         return Err(CliError::new(Exit::Usage, "nodes must be upgraded on their own hosts")
             .because("with --url, only --finish is supported")
-            .advise("see docs/upgrade.md for the procedure with systemd and on Kubernetes"));
+            .advise("see docs/operate/upgrade.md for the procedure with systemd and on Kubernetes"));
     }
     let program = match &args.program {
         Some(program) => program.clone(),

@@ -123,7 +123,7 @@ pub async fn run(ComplianceCommand::Report(args): ComplianceCommand, output: Out
             Exit::Violation,
             format!("not every control passes: {}", report.totals()),
         )
-        .advise("docs/compliance.md explains each control")),
+        .advise("docs/security/compliance.md explains each control")),
     }
 }
 

@@ -1,4 +1,4 @@
-//! Derives the value of each shared key from the catalog and from the files of all nodes (`docs/adr/0116`).
+//! Derives the value of each shared key from the catalog and from the files of all nodes (`docs/internals/adr/0116`).
 
 #[cfg(test)]
 mod tests;

@@ -74,7 +74,7 @@ pub fn is_patch(request: &HttpRequest) -> bool {
 pub fn not_implemented(request: &HttpRequest) -> HttpResponse {
     let operation = format!("{} {}", request.method(), request.path());
     let text = format!(
-        "{operation} is not supported; see docs/migrate-from-azure.md for supported operations and alternatives"
+        "{operation} is not supported; see docs/devices/migrate-from-azure.md for supported operations and alternatives"
     );
     error(StatusCode::NOT_IMPLEMENTED, "NotImplemented", &text)
 }

@@ -1,5 +1,5 @@
-//! The uplink of an edge (`docs/adr/0098`): the same tunnel and frames as between stamps, with a pair of keys per edge.
-//! The keys do not expire, so neither a long outage nor a wrong clock breaks the uplink.
+//! The uplink of an edge (`docs/internals/adr/0098`): the same tunnel and frames as between stamps, with a pair of keys
+//! per edge. The keys do not expire, so neither a long outage nor a wrong clock breaks the uplink.
 
 mod client;
 mod identity;

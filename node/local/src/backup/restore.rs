@@ -179,7 +179,7 @@ async fn rename_default(
             format!(
                 "the tenant default is now {name}. Before the first start, move the folder default to {name} in the \
                  stores of archive.url and uploads.url, and replace default with {name} in the tenants of its \
-                 destinations and in oidc.roles (docs/disaster-recovery.md)"
+                 destinations and in oidc.roles (docs/operate/region-failover.md)"
             ),
             "erasures and backup.retention no longer reach the backups from before the rename; use a new backup.url, \
              and delete the old backups when you no longer need them"

@@ -80,7 +80,7 @@ pub async fn install(plan: &InstallPlan<'_>) -> Result<Vec<InstalledHost>, CliEr
         if plan.hosts.is_empty() && nodes.iter().all(is_reinstalled) {
             progress::warn(&format!(
                 "note: the cluster of {} has run before, so hosts without data wait for a restore; \
-                 see docs/repair.md#host-file",
+                 see docs/operate/repair.md#host-file",
                 dir.display()
             ));
         }

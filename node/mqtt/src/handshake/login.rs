@@ -1,4 +1,4 @@
-//! Finds a device by its user name, after its client id has been refused (`docs/adr/0156`).
+//! Finds a device by its user name, after its client id has been refused (`docs/internals/adr/0156`).
 //!
 //! A client that fails gets the same answer whether or not its login exists.
 

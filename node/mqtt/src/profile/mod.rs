@@ -1,4 +1,4 @@
-//! Connections of devices that have a profile, which translates their own topics (`docs/adr/0155`).
+//! Connections of devices that have a profile, which translates their own topics (`docs/internals/adr/0155`).
 //!
 //! Only names and payloads are translated. The commands, their order and their admission are those of the native
 //! dialect. The credential has selected the device, and a topic can name only its children.

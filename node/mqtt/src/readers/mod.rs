@@ -1,4 +1,4 @@
-//! Applications that read the data of all devices of their tenant over MQTT (`docs/adr/0061`).
+//! Applications that read the data of all devices of their tenant over MQTT (`docs/internals/adr/0061`).
 //!
 //! They authenticate with an API token instead of device credentials and subscribe across all devices' topics. Their
 //! messages come from the feeds: [`source`] tracks a subscription's offsets, [`claims`] assigns the shards of a shared

@@ -1,4 +1,4 @@
-//! Stores an application's persistent session: its offsets, owner and expiry (`docs/adr/0075`).
+//! Stores an application's persistent session: its offsets, owner and expiry (`docs/internals/adr/0075`).
 //!
 //! Below [`Level::CONSUMER_SESSIONS`] only the offsets are stored.
 

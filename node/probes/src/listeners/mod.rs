@@ -1,5 +1,5 @@
 //! Connects and publishes through each of this node's listeners for devices, while an `ingest` SLO exists
-//! (`docs/adr/0148`). It dials only the addresses on which this process listens.
+//! (`docs/internals/adr/0148`). It dials only the addresses on which this process listens.
 
 mod protocols;
 mod tls;

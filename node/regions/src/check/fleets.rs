@@ -1,4 +1,5 @@
-//! The findings about a tenant that began as `default`, whose clients and configuration do not name it (`docs/adr/0140`).
+//! The findings about a tenant that began as `default`, whose clients and configuration do not name it
+//! (`docs/internals/adr/0140`).
 
 use std::collections::BTreeSet;
 

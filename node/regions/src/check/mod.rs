@@ -1,5 +1,6 @@
-//! Answers whether the standby could serve a tenant now (`docs/adr/0136`). The catalog's leader collects the facts of both
-//! stamps periodically, the other nodes copy them, and an explicit check or a switchover collects them again.
+//! Answers whether the standby could serve a tenant now (`docs/internals/adr/0136`). The catalog's leader collects the
+//! facts of both stamps periodically, the other nodes copy them, and an explicit check or a switchover collects them
+//! again.
 
 mod decision;
 mod facts;

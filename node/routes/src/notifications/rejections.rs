@@ -1,5 +1,5 @@
-//! Distinguishes a bad notification from a destination that rejects all of them, as routes do (`docs/adr/0072`): a
-//! notification is dead-lettered only if the destination accepts others.
+//! Distinguishes a bad notification from a destination that rejects all of them, as routes do
+//! (`docs/internals/adr/0072`): a notification is dead-lettered only if the destination accepts others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -175,7 +175,7 @@ pub fn find_gap(active: StampStore<'_>, standby: StampStore<'_>, tolerance_ms: u
     if copy.withheld > 0 {
         reasons.push(format!(
             "{} uploaded files of stamp {} may be outdated, and are not copied to stamp {}; delete or copy them \
-             (docs/regions.md)",
+             (docs/operate/regions.md)",
             copy.withheld, standby.0, active.0
         ));
     }

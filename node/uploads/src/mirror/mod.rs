@@ -1,4 +1,4 @@
-//! Copies the uploaded files of replicated tenants between stamps (`docs/adr/0139`).
+//! Copies the uploaded files of replicated tenants between stamps (`docs/internals/adr/0139`).
 //!
 //! A stamp queues each file that a device writes to it, and the other stamp's catalog leader downloads the queue. This
 //! works in both directions, so a failback needs nothing else. The standby also compares the stores periodically, and

@@ -1,4 +1,4 @@
-//! Merges raw files by copying their columns, without parsing payloads (`docs/adr/0132`).
+//! Merges raw files by copying their columns, without parsing payloads (`docs/internals/adr/0132`).
 
 use std::collections::{HashMap, HashSet};
 use std::ops::Range;

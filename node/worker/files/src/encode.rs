@@ -1,4 +1,4 @@
-//! Writes the node's rows to raw files, and parses each payload once (`docs/adr/0132`).
+//! Writes the node's rows to raw files, and parses each payload once (`docs/internals/adr/0132`).
 //!
 //! A file's columns must be known before its first row, so they are chosen from a sample. If a row has a field that the
 //! sample lacked, the file ends before it, and the partition's other rows go to a second file.

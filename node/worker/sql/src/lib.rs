@@ -1,4 +1,4 @@
-//! Runs one tenant's read-only SQL queries with DataFusion, one at a time (`docs/adr/0094`).
+//! Runs one tenant's read-only SQL queries with DataFusion, one at a time (`docs/internals/adr/0094`).
 
 mod catalog;
 mod engine;

@@ -1,4 +1,4 @@
-//! Replaces the C library's clock and entropy functions on the simulation's thread (`docs/adr/0086`).
+//! Replaces the C library's clock and entropy functions on the simulation's thread (`docs/internals/adr/0086`).
 //!
 //! The standard library and all dependencies read time and randomness through these two functions, including the keys
 //! of `HashMap` and the seeds of tokio's `select!`. The linker prefers the definitions in this executable.

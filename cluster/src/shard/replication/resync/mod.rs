@@ -1,4 +1,5 @@
-//! Makes a standby's rows equal to a snapshot of the active stamp's, and transfers only what differs (`docs/adr/0133`).
+//! Makes a standby's rows equal to a snapshot of the active stamp's, and transfers only what differs
+//! (`docs/internals/adr/0133`).
 //!
 //! The active stamp describes its rows in hashed [`blocks`]. The standby's leader [`compare`]s them with its own, fetches
 //! those that differ, and stages the edits in rows of their own. The old rows stay complete until the last edit is

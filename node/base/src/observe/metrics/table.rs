@@ -71,8 +71,8 @@ metrics_table! {
     STATE_SHARED_BYTES Counter "holdfast_state_shared_bytes_total" [] "bytes"
         "Telemetry that was written once for both its device and the feed, before compression.";
     DISK_FREE Gauge "holdfast_disk_free_bytes" [] "bytes"
-        "Free bytes on the data directory's disk; see docs/troubleshooting.md for the thresholds at which writes \
-         are rejected.";
+        "Free bytes on the data directory's disk; see docs/operate/troubleshooting.md for the thresholds at \
+         which writes are rejected.";
     DISK_WAITS Counter "holdfast_disk_waits_total" ["store"] "waits"
         "Times a store paused writes because the disk was full.";
     MEMORY_LIMIT Gauge "holdfast_memory_limit_bytes" [] "bytes"
@@ -120,7 +120,7 @@ metrics_table! {
         "Offset of this host's clock from cluster time; positive if ahead. Beyond 10 s in either direction, the node \
          is unhealthy (reason clock).";
     FEATURE_LEVEL Gauge "holdfast_feature_level" [] "levels"
-        "The feature level that this node uses; see docs/upgrade.md.";
+        "The feature level that this node uses; see docs/operate/upgrade.md.";
     ARCHIVE_LAG Gauge "holdfast_archive_lag_seconds" ["tenant"] "seconds"
         "Age of the oldest unarchived message in the shards that this node leads.";
     ARCHIVE_PAUSED Gauge "holdfast_archive_paused" ["tenant"] "1"

@@ -6,7 +6,7 @@ pub(super) const PROSE: &[(&str, &str)] = &[
         "Forwards feed records to a destination defined in the nodes' configuration: a webhook, a Kafka \
          cluster or an MQTT broker. A new route starts at the end of the feed or at the oldest retained record; a \
          replaced route keeps its offsets. Delivery is at least once, and in order per device. While the destination \
-         is unreachable, records remain in the feed. docs/feeds.md describes the file format.",
+         is unreachable, records remain in the feed. docs/data/feeds.md describes the file format.",
     ),
     (
         "route list",
@@ -23,7 +23,7 @@ pub(super) const PROSE: &[(&str, &str)] = &[
         "rule put",
         "Applies the rule to every device from now on. Each message is evaluated in the commit that stores \
          it, so no threshold crossing is missed or reported twice, even if a node fails. An edit also applies to open \
-         alarms, windows and deadlines; an identical rule changes nothing. docs/alarms.md describes the file \
+         alarms, windows and deadlines; an identical rule changes nothing. docs/data/alarms.md describes the file \
          format.",
     ),
     (

@@ -108,8 +108,8 @@ pub(super) const PROSE: &[(&str, &str)] = &[
         "job run",
         "Define the job in a file, or with options for a simple job; options override the file. Devices are \
          selected once, when the job starts. Each execution ends in exactly one state, with reason, time and \
-         evidence, no later than the job's deadline. --dry-run previews the selection. docs/jobs.md describes the \
-         file format.",
+         evidence, no later than the job's deadline. --dry-run previews the selection. docs/devices/jobs.md \
+         describes the file format.",
     ),
     (
         "job list",

@@ -1,4 +1,5 @@
-//! The host application of Sparkplug B (`docs/adr/0158`). The node is the connected device, and its devices are children.
+//! The host application of Sparkplug B (`docs/internals/adr/0158`). The node is the connected device, and its devices
+//! are children.
 //!
 //! Every message is stored as telemetry, with its type as the stream. Sparkplug B uses QoS 0 and reports only changes,
 //! so a message waits for capacity instead of being dropped.

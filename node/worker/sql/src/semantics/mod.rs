@@ -1,4 +1,4 @@
-//! PostgreSQL's types and rules for numbers, text and JSON (`docs/adr/0124`).
+//! PostgreSQL's types and rules for numbers, text and JSON (`docs/internals/adr/0124`).
 //!
 //! DataFusion assigns types while it plans, and offers a hook only for binary operators. [`prepare`] therefore wraps
 //! each expression whose type depends on its operands in an operator, which [`TypedPlanner`] replaces bottom-up.

@@ -1,4 +1,4 @@
-//! Dates, times, intervals and time zones with PostgreSQL's rules (`docs/adr/0125`).
+//! Dates, times, intervals and time zones with PostgreSQL's rules (`docs/internals/adr/0125`).
 //!
 //! Arrow only stores and compares these values. Every cast, operator and function is replaced with one that is bound to
 //! the session's [`TimeContext`]: first in the syntax, then while operators are planned, and last in the whole plan.

@@ -1,4 +1,4 @@
-//! Evaluates the queries that concern only the system tables and the session (`docs/adr/0126`).
+//! Evaluates the queries that concern only the system tables and the session (`docs/internals/adr/0126`).
 //!
 //! Drivers and tools write them with correlated subqueries, object id types and set-returning functions, which the
 //! query engine cannot plan. The tables are small, so this evaluator works row by row. It leaves a statement to the

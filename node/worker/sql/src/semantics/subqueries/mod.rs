@@ -1,4 +1,4 @@
-//! Replaces subqueries with joins (`docs/adr/0124`).
+//! Replaces subqueries with joins (`docs/internals/adr/0124`).
 //!
 //! DataFusion moves a subquery's conditions out of it, which is impossible below a limit, and changes the result of
 //! window functions, of aggregates without rows and of `IN` with NULL. Here, the subquery is instead evaluated for all
