@@ -1,8 +1,8 @@
 # Container image for one Holdfast node, built from the Debian package, which includes holdfast-worker.
 #
 #   make package
-#   docker build -f deploy/docker/Dockerfile -t holdfast:0.2.0 .
-#   docker run --rm --network host -v holdfast:/var/lib/holdfast -v ./node-1:/etc/holdfast:ro holdfast:0.2.0
+#   docker build -f deploy/docker/Dockerfile -t holdfast:0.4.0 .
+#   docker run --rm --network host -v holdfast:/var/lib/holdfast -v ./node-1:/etc/holdfast:ro holdfast:0.4.0
 #
 # `make soak` builds and runs the image with Podman. See docs/start/install.md.
 #

@@ -179,7 +179,7 @@ spec:
         # pod's address only if one of its containers has already exited (kubernetes/kubernetes#85966). The hook
         # below waits for a quorum, which requires those addresses, so pods that start together would deadlock.
         - name: address
-          image: holdfast:0.2.0
+          image: holdfast:0.4.0
           imagePullPolicy: IfNotPresent
           resources:
             limits:
@@ -219,7 +219,7 @@ spec:
             - secretRef: { name: holdfast-backup, optional: true }
       containers:
         - name: holdfast
-          image: holdfast:0.2.0
+          image: holdfast:0.4.0
           imagePullPolicy: IfNotPresent
           resources:
             limits:

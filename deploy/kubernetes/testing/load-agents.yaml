@@ -63,7 +63,7 @@ spec:
                   matchLabels: { app.kubernetes.io/name: holdfast }
       containers:
         - name: agent
-          image: holdfast:0.2.0
+          image: holdfast:0.4.0
           imagePullPolicy: IfNotPresent
           args: [agent, run, --config, /etc/holdfast/agent.toml]
           ports:

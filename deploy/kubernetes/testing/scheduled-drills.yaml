@@ -60,7 +60,7 @@ spec:
             seccompProfile: { type: RuntimeDefault }
           containers:
             - name: drill
-              image: holdfast-drills:0.2.0
+              image: holdfast-drills:0.4.0
               imagePullPolicy: IfNotPresent
               args:
                 - chaos
