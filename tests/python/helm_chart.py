@@ -23,7 +23,7 @@ FAST = "minReadySeconds=0"
 
 
 def follow(heading: str, helm_options: str = "") -> None:
-    commands = documented("kubernetes.md", heading)
+    commands = documented("operate/kubernetes.md", heading)
     run("bash", "-ec", "\n".join(f"{line} {helm_options}" if line.startswith("helm ") else line for line in commands))
 
 

@@ -16,7 +16,7 @@ from polling import poll
 
 COMMANDS_MAX = 8
 NODES = [f"node-{number}.example" for number in (1, 2, 3)]
-SETUP = documented("production.md", r"\d\. ")
+SETUP = documented("operate/production.md", r"\d\. ")
 [INSTALL] = [command for command in SETUP if "cluster install" in command]
 [EXPORT] = [command for command in SETUP if command.startswith("export ")]
 
@@ -102,7 +102,7 @@ def setup_is_short_and_works(site: Site) -> None:
     count = len(SETUP) + "".join(SETUP).count("$(")
     assert count <= COMMANDS_MAX, f"{count} commands"
     site.operate(*SETUP)
-    assert "21.5" in site.operate(EXPORT, *documented("production.md", "Connect a device"))
+    assert "21.5" in site.operate(EXPORT, *documented("operate/production.md", "Connect a device"))
     for name in NODES:
         host = site.hosts[name]
         assert host.run("ps -C holdfast -o user=").split() == ["holdfast"]
@@ -127,7 +127,7 @@ def one_command_replaces_a_machine(site: Site) -> None:
     site.hosts[NODES[1]].unplug()
     site.hosts[NODES[1]].power_off()
     site.add_node(NODES[1])
-    [replace] = documented("production.md", "Replace a machine")
+    [replace] = documented("operate/production.md", "Replace a machine")
     site.expect_failure("holdfast cluster install --dir plant-7", 65, f"not installed on {NODES[1]}")
     site.operate("echo 'encription = true' >>plant-7/node-2/node.toml")
     site.expect_failure(replace, 69, "encription")
@@ -140,7 +140,7 @@ def one_command_replaces_a_machine_under_another_name(site: Site) -> None:
         return
     site.hosts[NODES[1]].power_off()
     site.add_node("node-2b.example")
-    site.operate("ln -s dist/*.deb holdfast.deb", *documented("repair.md", "Replace a disk or a node"))
+    site.operate("ln -s dist/*.deb holdfast.deb", *documented("operate/repair.md", "Replace a disk or a node"))
 
 
 def cluster_survives_a_power_failure_of_the_first_machine(site: Site) -> None:
@@ -152,7 +152,7 @@ def cluster_survives_a_power_failure_of_the_first_machine(site: Site) -> None:
 
 
 def renewed_certificate_is_served(site: Site) -> None:
-    site.operate(*documented("production.md", "Renew certificates"))
+    site.operate(*documented("operate/production.md", "Renew certificates"))
     issued = site.operate("openssl x509 -in plant-7/node-1/node-1.pem")
     served = f"openssl s_client -connect {NODES[0]}:8443 | openssl x509"
     poll("the node serves the new certificate", lambda: site.operate(served) == issued, 60)
