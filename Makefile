@@ -52,7 +52,7 @@ TESTS := python3 .ci/tests.py $(if $(ONLY),--only '$(ONLY)') $(if $(LANES),--lan
 # $(call install,FILE,NAME) replaces bin/NAME, even while it runs.
 install = mkdir -p bin && cp -f $(1) bin/$(2).new && mv -f bin/$(2).new bin/$(2)
 
-.PHONY: build-tests lint build-simulation help setup setup-build build build-dev build-node build-worker profile planted package manifest names docs demo check test soak explore simulate simulate-planted chaos fuzz bench verify fmt clippy deny audit python node console console-check pictures
+.PHONY: book check-profile figures release-check build-tests lint build-simulation help setup setup-build build build-dev build-node build-worker profile planted package manifest names docs demo check test soak explore simulate simulate-planted chaos fuzz bench verify fmt clippy deny audit python node console console-check pictures
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-17s %s\n", $$1, $$2 }' Makefile
@@ -86,6 +86,9 @@ profile: build-worker ## record the execution profile with which make build opti
 	deploy/pgo/record.sh $(PGO_RECORDING) bin/holdfast-worker
 	deploy/pgo/inputs.sh >$(PGO_INPUTS)
 
+check-profile:
+	@$(if $(PGO_NOTE),echo '$(PGO_NOTE)' >&2; exit 1,true)
+
 # Uses a separate target directory, so that this build cannot be confused with a normal one.
 planted: setup-build ## build bin/holdfast-planted, with planted bugs that drills must detect
 	CARGO_TARGET_DIR=$(HOLDFAST_CACHE)/target-planted $(BUILD) $(FLAGS) -p holdfast --features planted
@@ -103,6 +106,9 @@ names: setup ## add the current public names to the compatibility lists in tests
 docs: setup ## regenerate the CLI, configuration, metrics and OpenAPI references in docs/reference/
 	HOLDFAST_BLESS=1 $(TESTS) --only node/http
 	HOLDFAST_BLESS=1 $(TESTS) --only node/cli
+
+book: ## build the manual as a searchable site in book/
+	@PATH="$$PATH:$(HOLDFAST_CACHE)/mdbook/bin" python3 .ci/book.py
 
 # The demo never replaces an optimized bin/holdfast with a development build.
 HAS_RELEASE = $(shell version=$$(bin/holdfast --version 2>/dev/null) && [[ $$version != *'not fully optimized'* ]] && echo yes)
@@ -131,6 +137,14 @@ soak: export HOLDFAST_SEED ?= $(NEW_SEED)
 soak: export HOLDFAST_PLANTED_BIN := $(CURDIR)/bin/holdfast-planted
 soak: build planted setup ## run all tests and the long matrices (crashes, power failures, catch-up) on the release build
 	HOLDFAST_SOAK=1 $(TESTS) --seed $(HOLDFAST_SEED) --shipped --program $(CURDIR)/bin/holdfast --ignored --lanes 1 --timeout 14400
+
+release-check: SETUP_MODE := --soak
+release-check: setup ## check the packaged binaries, in resumable stages: PREVIOUS=BINARY, STAGES='drills suite'
+	python3 .ci/release_check.py --previous '$(PREVIOUS)' $(STAGES)
+
+figures: SETUP_MODE := --soak
+figures: setup ## measure the packaged binaries, and rewrite the published figures: NAB=DIR
+	python3 .ci/figures.py --nab '$(NAB)'
 
 # The simulation never opens RocksDB, but links it. Its build includes the planted bugs, which are off without PLANT.
 SIMULATE := $(CARGO_TARGET_DIR)/simulation/simulate
@@ -186,7 +200,7 @@ verify: SETUP_MODE := --complete
 verify: export CLIPPY := 1
 verify: fmt lint test ## run all checks required for a change: formatting, lints, licences, tests
 
-lint: deny audit python node console-check
+lint: setup deny audit python node console-check book
 
 fmt:
 	$(CARGO) fmt --all -- --check

@@ -20,6 +20,7 @@ from pathlib import Path
 
 from admission import Admission
 from building import MERGED, BuildFailed, available_cpus, build_all
+from checkpoints import Checkpoints
 from jobs import Job, Program, Running
 
 # Each worker (lane) gets its own slice of this range, which is below the kernel's ephemeral ports.
@@ -106,12 +107,14 @@ class Scheduler:
         self.remarks: list[str] = []
         self.is_good: dict[Program, bool] = {}
         self.seconds = 0.0
+        self.checkpoints = Checkpoints(options.checkpoints) if options.checkpoints else None
 
     def expected_length(self, job: Job) -> tuple[float, bool, int]:
         """Jobs without a recorded duration are the longest: first those that wait for clusters, then by test count."""
         return self.memory.seconds.get(job.name, float("inf")), job.name.startswith("tests::"), len(job.tests)
 
     def run(self, waiting: list[Job], lanes: int) -> None:
+        waiting = [job for job in waiting if not self.checkpoints or self.checkpoints.is_due(job.name)]
         waiting.sort(key=self.expected_length, reverse=True)
         admission = Admission(available_cpus())
         running: dict[int, Running] = {}
@@ -145,6 +148,8 @@ class Scheduler:
         self.seconds += done.seconds
         self.failed += problems
         self.remarks += done.remarks
+        if self.checkpoints:
+            self.checkpoints.record(name, not problems, "\n".join([*done.failure_output(), *problems]))
         if problems:
             print(*done.failure_output(), *problems, sep="\n")
         else:
@@ -171,6 +176,8 @@ def arguments() -> argparse.Namespace:
     parser.add_argument("--seed", default=os.environ.get("PROPTEST_RNG_SEED", "1"), help="seed of property tests")
     parser.add_argument("--ignored", action="store_true", help="also run ignored tests")
     parser.add_argument("--only", default="*", help="job name pattern, such as 'tests::client_*'")
+    parser.add_argument("--skip", default="", help="pattern of job names to leave out")
+    parser.add_argument("--checkpoints", type=Path, help="record results here, and skip the jobs that have one")
     parser.add_argument("--program", help="holdfast binary to test instead of the one built with the tests")
     parser.add_argument("--shipped", action="store_true", help="build with the release profile")
     parser.add_argument("cargo", nargs="*", metavar="CARGO", help="extra cargo arguments, such as -- --lib")
@@ -199,6 +206,9 @@ def main() -> int:
     for pattern in ALONE + APART if is_whole else ():
         if not any(fnmatchcase(job.name, f"{pattern}*") for job in jobs):
             sys.exit(f".ci/tests.py lists {pattern}, which matches no test")
+    jobs = [job for job in jobs if not fnmatchcase(job.name, options.skip)]
+    if not jobs and not options.changed:
+        sys.exit(f"no job matches {options.only}")
     alone = [job for job in jobs if is_one_of(ALONE, job.name)]
     tried = options.program or product
     environment = {"HOLDFAST_BIN": str(tried)} if tried else {}
@@ -208,6 +218,8 @@ def main() -> int:
     scheduler.run(alone, 1)
     scheduler.conclude()
     print(f"in {time.monotonic() - built:.0f} s, after {built - began:.0f} s of building")
+    if scheduler.checkpoints:
+        return 0 if all(scheduler.checkpoints.has_passed(job.name) for job in jobs) else 1
     return 1 if scheduler.failed else 0
 
 
