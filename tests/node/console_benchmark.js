@@ -1,4 +1,5 @@
-// Benchmarks the console in a real browser against a temporary three-node cluster. Prints results without thresholds.
+// Benchmarks the console in a real browser against a temporary three-node cluster.
+// Prints its progress to stderr, and the times in the format of `holdfast bench --output json`.
 //
 // Usage: node console_benchmark.js PROGRAM [memory] [day] [week] [fleet] [--devices N] [--messages N] [--minutes N] [--speed N]
 //
@@ -29,6 +30,7 @@ const [program, ...wanted] = positionals;
 
 const REPETITIONS = 7;
 const TIMEOUT_MS = 120_000;
+const measures = [];
 /** The page polls its session at this interval, which serves as its clock. */
 const BEAT_SECS = 3;
 const SAMPLES = 6;
@@ -109,7 +111,8 @@ async function report(what, measure) {
   while (all.length < REPETITIONS) all.push(Math.round(await measure()));
   const sorted = all.toSorted((a, b) => a - b);
   const spread = `${sorted[all.length >> 1]} ms [${sorted[0]}–${sorted.at(-1)}]`;
-  console.log(`${what}: ${spread}, the first time ${all[0]} ms; load ${os.loadavg()[0].toFixed(1)}`);
+  console.error(`${what}: ${spread}, the first time ${all[0]} ms; load ${os.loadavg()[0].toFixed(1)}`);
+  measures.push({ name: what, unit: 'ms', median: sorted[all.length >> 1] });
 }
 
 const resident = (pid) => Number(/VmRSS:\s+(\d+)/.exec(fs.readFileSync(`/proc/${pid}/status`, 'utf8'))[1]) / 1024;
@@ -156,9 +159,9 @@ const sections = {
         await Promise.all([send(sent++), pause(1_000 / option('speed'))]);
       }
       const nodes = cluster.nodes.map(({ pid }) => resident(pid).toFixed(1));
-      console.log(`after ${minutes.toFixed(0)} min of the pages (${((Date.now() - began) / 60_000).toFixed(1)} real), ${sent} messages:`);
-      console.log(`  Home: ${await home.holds()}; telemetry: ${await device.holds()}`);
-      console.log(`  their node: ${nodes[0]} MiB resident; the others: ${nodes.slice(1).join(' and ')}`);
+      console.error(`after ${minutes.toFixed(0)} min of the pages (${((Date.now() - began) / 60_000).toFixed(1)} real), ${sent} messages:`);
+      console.error(`  Home: ${await home.holds()}; telemetry: ${await device.holds()}`);
+      console.error(`  their node: ${nodes[0]} MiB resident; the others: ${nodes.slice(1).join(' and ')}`);
     }
     await Promise.all([home.close(), device.close()]);
   },
@@ -231,6 +234,7 @@ async function measure() {
     cluster = JSON.parse(fs.readFileSync(path.join(dir, 'cluster.json'), 'utf8'));
     browser = await launch();
     for (const name of wanted.length > 0 ? wanted : Object.keys(sections)) await sections[name]();
+    console.log(JSON.stringify({ measures }, null, 1));
   } finally {
     await browser?.close();
     holdfast('cluster', 'down');

@@ -1,6 +1,7 @@
 """Scores `anomaly()` on the Numenta Anomaly Benchmark, through a cluster whose nodes are killed on the way.
 
 Usage: nab.py BINARY NAB_DIRECTORY BASE_PORT. The directory is a copy of github.com/numenta/NAB (MIT).
+The output has the format of `holdfast bench --output json`.
 """
 
 import csv
@@ -55,7 +56,7 @@ def sigmoid(position: float) -> float:
     return -1.0 if position > 3 else 2 / (1 + math.exp(5 * position)) - 1
 
 
-def summary(corpus: list[LabelledSeries]) -> str:
+def summary(corpus: list[LabelledSeries]) -> dict[str, float]:
     """Uses NAB's standard profile."""
     total, found, false, normal = 0.0, 0, 0, 0
     for series in corpus:
@@ -72,7 +73,7 @@ def summary(corpus: list[LabelledSeries]) -> str:
             false += 1
     incidents = sum(len(series.windows) for series in corpus)
     score = 50 * (total / incidents + 1)
-    return f"score {score:.1f}, {found} of {incidents} incidents, {false} false alarms in {normal} normal values"
+    return {"score": score, "found": found, "incidents": incidents, "false alarms": false, "normal values": normal}
 
 
 def main(binary: str, directory: str, port: str) -> None:
@@ -84,8 +85,13 @@ def main(binary: str, directory: str, port: str) -> None:
             detect(cluster, corpus)
         finally:
             cluster.down()
-    for name, part in (("all", corpus), ("tuning half", corpus[::2]), ("held-out half", corpus[1::2])):
-        print(f"{name}: {summary(part)}")
+    parts = {"all": corpus, "tuning half": corpus[::2], "held-out half": corpus[1::2]}
+    measures = [
+        {"name": f"{name}: {metric}", "unit": "", "median": value}
+        for name, part in parts.items()
+        for metric, value in summary(part).items()
+    ]
+    print(json.dumps({"measures": measures}, indent=1))
 
 
 if __name__ == "__main__":

@@ -1,5 +1,9 @@
-"""Forecasts scenarios, runs them, and prints the errors. Usage: sizing.py BINARY BENCH_JSON BASE_PORT"""
+"""Calibrates the forecast, runs three fleets, and prints the errors of their forecasts.
 
+Usage: sizing.py BINARY BASE_PORT. The output has the format of `holdfast bench --output json`.
+"""
+
+import json
 import os
 import subprocess
 import sys
@@ -23,7 +27,8 @@ def resources(cluster: Stamp) -> tuple[float, float]:
     return seconds, sum(int(it[23]) for it in stats) * os.sysconf("SC_PAGE_SIZE") / len(stats)
 
 
-def validate(cluster: Stamp, bench: str, profile: str, devices: int, interval: str) -> None:
+def forecast_errors(cluster: Stamp, bench: str, profile: str, devices: int, interval: str) -> dict[str, float]:
+    """Returns the error of each quantity in percent."""
     cluster.up("--base-port", str(cluster.port), "--no-archive")
     scenario = cluster.scratch(
         "scenario.toml",
@@ -51,16 +56,23 @@ def validate(cluster: Stamp, bench: str, profile: str, devices: int, interval: s
         "memory_bytes_per_node": memory,
         "data_growth_bytes_per_sec": (disk - devices * DEVICE_BYTES) / (WARM_UP_SECS + MEASURED_SECS),
     }
-    print(f"{devices} x {profile}, {month['messages_per_sec']:.0f} messages/s")
-    for name, value in measured.items():
-        print(f"  {name}: forecast {month[name]:.3g}, measured {value:.3g}, error {month[name] / value - 1:+.0%}")
+    return {name: 100 * (month[name] / value - 1) for name, value in measured.items()}
+
+
+def main(binary: str, port: str) -> None:
+    measures = []
+    with tempfile.NamedTemporaryFile() as bench:
+        subprocess.run([binary, "bench", "--section", "capacity", "--output", "json"], stdout=bench, check=True)
+        for fleet in FLEETS:
+            with tempfile.TemporaryDirectory() as directory:
+                stamp = Stamp(os.path.abspath(binary), Path(directory, "cluster"), int(port))
+                try:
+                    errors = forecast_errors(stamp, bench.name, *fleet)
+                finally:
+                    stamp.down()
+            measures += [{"name": f"{fleet[0]}: {name}", "unit": "%", "median": it} for name, it in errors.items()]
+    print(json.dumps({"measures": measures}, indent=1))
 
 
 if __name__ == "__main__":
-    for fleet in FLEETS:
-        with tempfile.TemporaryDirectory() as directory:
-            stamp = Stamp(os.path.abspath(sys.argv[1]), Path(directory, "cluster"), int(sys.argv[3]))
-            try:
-                validate(stamp, sys.argv[2], *fleet)
-            finally:
-                stamp.down()
+    main(*sys.argv[1:])

@@ -1,0 +1,123 @@
+"""Measures every published figure with the packaged binaries, and writes the pages. Start it with `make figures`."""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+import re
+import signal
+import subprocess
+import sys
+import tempfile
+import tomllib
+from pathlib import Path
+
+from building import available_cpus
+from candidate import prepare
+from checkpoints import ROOT
+from figure_tables import MissingFigure, Report, cell, qualifying_notes, replace_region, table
+
+REPETITIONS = 3
+PAGE = ROOT / "docs/reference/measurements.md"
+README = ROOT / "README.md"
+HEADLINE = (
+    "On three nodes with 5 GB of history each, 10,000 connected devices sent **{maximum} messages per second with p99 "
+    "under 100 ms**, each synced to disk on two nodes before its acknowledgement. The nodes and the load generator "
+    "shared {cpus} CPUs."
+)
+HEADLINE_METRIC = "fleet, maximum, no expiry: throughput"
+
+
+def first_match(pattern: str, text: str) -> str:
+    found = re.search(pattern, text, re.MULTILINE)
+    if not found:
+        raise MissingFigure(f"{text[:80]!r} does not match {pattern}")
+    return found[1]
+
+
+def output_of(*command: str | Path) -> str:
+    # Mosquitto prints its version with the help, and then exits with 3.
+    return subprocess.run(command, stdout=subprocess.PIPE, text=True, check=False).stdout
+
+
+def describe_environment(binary: Path) -> str:
+    memory_kib = int(first_match(r"^MemTotal: +(\d+)", Path("/proc/meminfo").read_text()))
+    processor = first_match(r"^Model name: +(.*)", output_of("env", "LC_ALL=C", "lscpu"))
+    versions = {
+        "Holdfast": output_of(binary, "--version"),
+        "Mosquitto": output_of("/usr/sbin/mosquitto", "-h"),
+        "NATS": output_of("nats-server", "--version"),
+        "DuckDB": output_of("python3", "-c", "import duckdb; print(duckdb.__version__)"),
+    }
+    number = r"(\d+\.\d+\.\d+)"
+    software = ", ".join(f"{name} {first_match(number, text)}" for name, text in versions.items())
+    return f"- Machine: {available_cpus()} CPUs ({processor}), {memory_kib / 2**20:.0f} GiB of memory.\n- {software}."
+
+
+def measure(command: str, results: Path) -> list[Report]:
+    """Runs the repetitions that have no result for this command yet, and returns all of them."""
+    stored = json.loads(results.read_text()) if results.exists() else {}
+    reports: list[Report] = stored["reports"] if stored.get("command") == command else []
+    while len(reports) < REPETITIONS:
+        print(f"== {results.stem} {len(reports) + 1}/{REPETITIONS}", flush=True)
+        options = " --repetitions 1 --output json" if command.startswith("holdfast bench") else ""
+        with tempfile.TemporaryFile() as output:
+            shell = ["bash", "-euc", command + options]
+            subprocess.run(shell, stdin=subprocess.DEVNULL, stdout=output, check=True, cwd=ROOT)
+            output.seek(0)
+            reports.append(json.load(output))
+        unfinished = results.with_suffix(".new")
+        unfinished.write_text(json.dumps({"command": command, "reports": reports}, indent=1))
+        unfinished.replace(results)
+    return reports
+
+
+def main() -> None:
+    measurements = tomllib.loads((ROOT / ".ci/figures.toml").read_text())
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--nab", required=True, help="a copy of the Numenta Anomaly Benchmark (numenta/NAB)")
+    nab = Path(parser.parse_args().nab).resolve()
+    if not (nab / "labels").is_dir():
+        parser.error("set NAB to a copy of the Numenta Anomaly Benchmark (numenta/NAB)")
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+
+    candidate = prepare()
+    cache = Path(os.environ["HOLDFAST_CACHE"])
+    directories = [candidate.binary.parent, cache / "venv/bin", os.environ["PATH"]]
+    os.environ.update(
+        PATH=os.pathsep.join(map(str, directories)),
+        NODE_PATH=str(cache / "node/node_modules"),
+        HOLDFAST_BIN=str(candidate.binary),
+        NAB=str(nab),
+    )
+    environment = describe_environment(candidate.binary)
+    results = candidate.directory / "figures"
+    results.mkdir(exist_ok=True)
+    recorded = results / "environment.txt"
+    if recorded.exists() and recorded.read_text() != environment:
+        sys.exit(f"{results} has results from another machine or other peers; delete it to measure again")
+    recorded.write_text(environment)
+
+    reports = {name: measure(it["command"], results / f"{name}.json") for name, it in measurements.items()}
+    page = replace_region(PAGE.read_text(), "environment", environment)
+    for name, measurement in measurements.items():
+        parts = [table(it, reports[name]) for it in measurement["tables"]]
+        if notes := qualifying_notes(reports[name]):
+            parts.append("\n".join(f"- {note}" for note in notes))
+        parts.append(f"Method: `{measurement['command']}`")
+        page = replace_region(page, name, "\n\n".join(parts))
+    maximum = cell(HEADLINE_METRIC, reports["fleet-maximum"], with_range=False)
+    readme = replace_region(README.read_text(), "headline", HEADLINE.format(maximum=maximum, cpus=available_cpus()))
+    PAGE.write_text(page)
+    README.write_text(readme)
+    print(f"wrote {PAGE} and {README}")
+
+
+if __name__ == "__main__":
+    try:
+        main()
+    except (MissingFigure, subprocess.CalledProcessError, FileNotFoundError) as error:
+        sys.exit(f"failed to publish the figures: {error}")
+    except KeyboardInterrupt:
+        sys.exit("interrupted; run the command again to resume")
