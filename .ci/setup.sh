@@ -56,6 +56,7 @@ debian=('--variant=minbase' '--include=systemd,openssh-server,sudo,ca-certificat
 # Checks the licences of dependencies, and banned crates.
 deny='cargo-deny=0.19.0'
 audit='cargo-audit=0.22.1'
+mdbook='mdbook=0.5.2'
 # A KMS. Its licence (BUSL) allows testing; it is not shipped.
 vault='vault=2.0.1'
 
@@ -271,5 +272,6 @@ install_pinned custom-resources "${custom_resources[@]}"
 install_debian
 has_tool cargo-deny || install_conda cargo-deny 'the licences of dependencies' "$deny"
 has_tool cargo-audit || install_conda cargo-audit 'the check of advisories' "$audit"
+has_tool mdbook || install_conda mdbook 'the links of the site' "$mdbook"
 install_conda vault 'root keys in a real KMS' "$vault"
 [ "$mode" != --soak ] || install_conda trino 'the Iceberg catalog with Trino' "$trino"

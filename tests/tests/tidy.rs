@@ -229,7 +229,7 @@ fn files(dir: &Path, endings: &[&str]) -> Vec<PathBuf> {
         let name = path.file_name().unwrap().to_string_lossy().into_owned();
         if path.is_dir()
             && !name.starts_with('.')
-            && !["target", "dist", "shared", "node_modules"].contains(&name.as_str())
+            && !["target", "dist", "book", "shared", "node_modules"].contains(&name.as_str())
         {
             found.extend(files(&path, endings));
         } else if path.is_file() && endings.iter().any(|ending| name.ends_with(ending)) {

@@ -25,7 +25,7 @@ pub(super) fn repository() -> PathBuf {
 fn reference_pages_match_the_program() {
     let mut outdated = Vec::new();
     for (name, generated) in [
-        ("cli.md", commands()),
+        ("cli.md", command_index()),
         ("configuration.md", configuration_keys()),
         ("metrics.md", metrics::markdown()),
     ] {
@@ -48,6 +48,31 @@ fn reference_pages_match_the_program() {
     );
 }
 
+#[test]
+fn command_pages_match_the_program() {
+    let directory = repository().join("docs/reference/cli");
+    let generated: BTreeMap<PathBuf, String> = TOPICS
+        .iter()
+        .map(|(topic, names)| (directory.join(page_name(topic)), command_page(topic, names)))
+        .collect();
+    if std::env::var_os("HOLDFAST_BLESS").is_some() {
+        fs::remove_dir_all(&directory).unwrap();
+        fs::create_dir(&directory).unwrap();
+        for (path, text) in &generated {
+            fs::write(path, text).unwrap();
+        }
+    }
+    let committed: BTreeMap<PathBuf, String> = fs::read_dir(&directory)
+        .unwrap()
+        .map(|entry| entry.unwrap().path())
+        .map(|path| (path.clone(), fs::read_to_string(path).unwrap()))
+        .collect();
+    assert!(
+        committed == generated,
+        "docs/reference/cli differs from the program; run `make docs`"
+    );
+}
+
 /// Plain text as one line of Markdown. Code spans stay as they are.
 fn escape(text: &str) -> String {
     let line = text.split_whitespace().collect::<Vec<_>>().join(" ");
@@ -63,26 +88,44 @@ fn row(cells: &[&str]) -> String {
     format!("| {} |\n", cells.join(" | "))
 }
 
-fn commands() -> String {
-    let mut root = crate::command().disable_help_subcommand(true);
-    root.build();
+/// Returns the file name of a topic's page, such as `rules-and-alarms.md`.
+fn page_name(topic: &str) -> String {
+    format!("{}.md", topic.to_lowercase().replace(',', "").replace(' ', "-"))
+}
+
+fn connection_rows() -> Vec<String> {
     let mut target = ClusterTarget::augment_args(Command::new("target"));
     target.build();
-    let connection = argument_rows(&target);
-    let mut text = format!("\n## Connection options\n\n{OPTIONS_HEADER}{}\n", connection.concat());
+    argument_rows(&target)
+}
+
+fn command_index() -> String {
+    let mut text = String::from("\n## Command groups\n\n| group | commands |\n| --- | --- |\n");
     for (topic, names) in TOPICS {
-        text += &format!("## {topic}\n\n");
-        for name in *names {
-            let command = root.find_subcommand(name).expect("topics list existing commands");
-            text += &command_section(command, name, &connection);
-        }
+        let page = format!("cli/{}", page_name(topic));
+        let links = names.iter().map(|name| format!("[`{name}`]({page}#holdfast-{name})"));
+        let links: Vec<String> = links.collect();
+        text += &format!("| [{topic}]({page}) | {} |\n", links.join(", "));
     }
-    text
+    let connection = connection_rows().concat();
+    format!("{text}\n## Connection options\n\n{OPTIONS_HEADER}{connection}\n")
+}
+
+fn command_page(topic: &str, names: &[&str]) -> String {
+    let mut root = crate::command().disable_help_subcommand(true);
+    root.build();
+    let connection = connection_rows();
+    let mut text = format!("# Commands: {topic}\n\n{START}\n");
+    for name in names {
+        let command = root.find_subcommand(name).expect("topics list existing commands");
+        text += &command_section(command, name, &connection);
+    }
+    text + END
 }
 
 /// The section of a command, followed by those of its subcommands.
 fn command_section(command: &Command, path: &str, connection: &[String]) -> String {
-    let level = if path.contains(' ') { "####" } else { "###" };
+    let level = if path.contains(' ') { "###" } else { "##" };
     let about = command.get_long_about().or(command.get_about());
     let mut text = format!("{level} `holdfast {path}`\n\n");
     text += &paragraphs(&about.map(ToString::to_string).unwrap_or_default());
@@ -101,7 +144,7 @@ fn command_section(command: &Command, path: &str, connection: &[String]) -> Stri
         text += &format!("{OPTIONS_HEADER}{}\n", rows.concat());
     }
     if connects {
-        text += "Accepts the [connection options](#connection-options).\n\n";
+        text += "Accepts the [connection options](../cli.md#connection-options).\n\n";
     }
     let notes = command.get_after_long_help().map(ToString::to_string);
     text + paragraphs(&notes.unwrap_or_default()).as_str()
