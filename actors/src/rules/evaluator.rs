@@ -257,6 +257,10 @@ impl<'a> RuleEvaluator<'a> {
                 let values = Vec::from_iter(rule.aggregates.iter().map(|it| context.new_value(it)));
                 unevaluated::record_unaggregated(rule, &context, &values);
                 self.add_values(rule, (input, placement), &values);
+            } else if rule.aggregates.iter().any(|it| context.new_value(it).is_some()) {
+                let device = self.key.device.as_str();
+                rule.unevaluated
+                    .record_with(SkipReason::Late, device, || edge::BACKLOG_DETAIL.to_owned());
             }
         }
     }

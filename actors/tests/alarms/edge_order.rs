@@ -12,7 +12,9 @@ use actors::edge::{
 };
 use actors::id::{DeviceId, DeviceKey, TenantId};
 use actors::level::Level;
-use actors::rules::{evaluate_rules_after_outages, AlarmState, RecentOutages, Rule, RuleEvalCache, RuleSet};
+use actors::rules::{
+    evaluate_rules_after_outages, AlarmState, RecentOutages, Rule, RuleEvalCache, RuleSet, SkipReason,
+};
 use actors::time::{ClockSteps, Timestamp};
 
 const NOW: Timestamp = Timestamp(1_800_000_000_000);
@@ -329,4 +331,17 @@ fn an_edge_with_a_new_disk_is_not_taken_for_a_backlog() {
     };
     upstream.run(&EdgeCommand::Upload(upload).into());
     assert_eq!(upstream.outcome(), (1, None));
+}
+
+#[test]
+fn a_backlog_that_a_time_window_skips_is_counted_as_late() {
+    for (rule, wait_ms, expected) in [(TUMBLING, 0, 0), (TUMBLING, 600_000, 2), (LAST, 600_000, 0)] {
+        let mut upstream = Upstream::new(rule);
+        upstream.now = upstream.now.plus_millis(wait_ms);
+        upstream.upload("95 96", EdgeClock::Right, true);
+        let rules = upstream.policy.rules.for_tenant(TenantId::DEFAULT).unwrap();
+        let counts = rules.all[0].unevaluated.counts();
+        let late = counts.iter().find(|it| it.reason == SkipReason::Late);
+        assert_eq!(late.map_or(0, |it| it.count), expected, "{rule} {wait_ms}");
+    }
 }

@@ -16,6 +16,8 @@ use crate::time::Timestamp;
 
 /// Older telemetry from an edge is not added to windows that use the time of arrival.
 const BACKLOG_AGE_MS: u64 = 300_000;
+pub(super) const BACKLOG_DETAIL: &str =
+    "the reading waited on an edge for over 5 min, or the edge's clock was wrong; set time = \"device\"";
 const VALUES_BYTES_MAX: usize = 8 * 1024;
 
 /// The edge that reports the transition of an alarm.
