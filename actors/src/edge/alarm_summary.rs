@@ -122,6 +122,20 @@ impl AlarmSummary {
     }
 }
 
+/// Upstream: the open alarms that the device's edge has raised, by rule and number on the edge.
+pub(super) fn open_edge_alarms(state: &DeviceState) -> Vec<(String, u64)> {
+    let links = state.edge.iter().flat_map(|edge| &edge.alarms);
+    let open = links.filter(|link| link.1 != super::EdgeState::DETACHED_ALARM && open_alarm(state, &link.0).is_some());
+    open.cloned().collect()
+}
+
+/// On the edge: whether it has this alarm of the rule, or one that replaces it upstream.
+pub(super) fn knows_alarm(state: &DeviceState, rule: &str, number: u64) -> bool {
+    let mut ended = state.rules.iter().flat_map(|rules| &rules.ended);
+    open_alarm(state, rule).is_some_and(|alarm| alarm.raised_at.is_some())
+        || ended.any(|it| &*it.0 == rule && it.1 >= number)
+}
+
 fn transition(rule: &str, number: u64, change: AlarmTransition) -> AlarmRecord {
     AlarmRecord {
         rule: rule.to_owned(),
@@ -171,7 +185,7 @@ fn notified_by_edge(alarm: &Alarm, rule: Option<&Arc<Rule>>) -> Vec<Box<str>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::edge::AlarmRequest;
+    use crate::edge::{AlarmRequest, DeviceExtras};
     use crate::rules::{AlarmChanged, Severity};
 
     /// The state after transitions such as `+1 ~1 -1`: raised, latched and cleared; `!` is an operator's clear.
@@ -256,6 +270,23 @@ mod tests {
             let missing = summary.map_or_else(Vec::new, |it| it.missing_in(&state_after(upstream), &[]));
             let names = Vec::from_iter(missing.iter().map(|(record, _)| record.change.name()));
             assert_eq!(names.join(" "), expected, "{on_edge} / {upstream}");
+        }
+    }
+
+    #[test]
+    fn an_alarm_is_lost_only_if_it_is_open_upstream_and_unknown_on_the_edge() {
+        for (on_edge, upstream, expected) in [
+            ("", "+5", 1),
+            ("+1 -1", "+1 -1 +5", 1),
+            ("+5", "+5", 0),
+            ("+5 -5", "+5", 0),
+            ("+1", "+5", 0),
+            ("", "+5 !5", 0),
+            ("", "", 0),
+        ] {
+            let extras = DeviceExtras::with_open_alarms(&state_after(upstream));
+            let lost = extras.lost_alarms(&state_after(on_edge));
+            assert_eq!(lost.len(), expected, "{on_edge} / {upstream}");
         }
     }
 }

@@ -173,9 +173,12 @@ pub struct DeviceExtras {
     /// Set if an operator has assigned the model. It applies at once, whatever reports are in the buffer.
     pub assigned_model: Option<String>,
     pub assignment: Option<Box<crate::device::ProfileAssignment>>,
+    /// The edge's alarms that are open upstream: their rules, and their numbers on the edge.
+    pub open_alarms: Vec<(String, u64)>,
 }
 
 impl DeviceExtras {
+    /// Without the open alarms, which must not change the digest: the edge would fetch a device after each alarm.
     pub fn of(state: &DeviceState) -> Self {
         let gateway = state.registration.as_ref().and_then(|it| it.gateway.as_ref());
         let reported = state.twin.section(TwinSection::Reported).json.as_deref();
@@ -184,7 +187,25 @@ impl DeviceExtras {
             reported_revision: state.reported_revision(),
             assignment: state.assignment().cloned().map(Box::new),
             assigned_model: reported.and_then(|json| split_model(json).1.filter(|_| announced_model(json).is_none())),
+            open_alarms: Vec::new(),
         }
+    }
+
+    /// What upstream sends with a snapshot.
+    pub fn with_open_alarms(state: &DeviceState) -> Self {
+        Self {
+            open_alarms: super::alarm_summary::open_edge_alarms(state),
+            ..Self::of(state)
+        }
+    }
+
+    /// On the edge: the rules whose alarm is open upstream, and which the `mirror` knows neither as open nor as ended.
+    pub fn lost_alarms(&self, mirror: &DeviceState) -> Vec<String> {
+        let lost = self
+            .open_alarms
+            .iter()
+            .filter(|(rule, number)| !super::alarm_summary::knows_alarm(mirror, rule, *number));
+        lost.map(|(rule, _)| rule.clone()).collect()
     }
 }
 

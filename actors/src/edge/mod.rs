@@ -39,6 +39,8 @@ pub use withheld::{EvaluatedMessages, WithheldSender, WithheldTelemetry};
 
 /// The property with the time at which the edge stored a message.
 pub const EDGE_TIME_PROPERTY: &str = "hf-edge-time";
+/// Marks an alarm that has ended upstream, because the edge has raised another one in its place.
+pub(crate) const LOST_ALARM_NOTE: &str = "the edge has lost the state of this alarm";
 /// Maximum number of devices of one edge, including the children of its gateway devices.
 pub const EDGE_DEVICES_MAX: usize = 10_000;
 /// The `cause` that rules see when an edge has lost its uplink, and the name of the rule that raises the alarm.

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use super::{AlarmRecord, EdgeEvent, EdgeQueue, OutboundRecord, Presence, StateRecord};
+use super::{AlarmRecord, EdgeEvent, EdgeQueue, OutboundRecord, Presence, StateRecord, LOST_ALARM_NOTE};
 use crate::device::{
     announced_model, split_model, CloseCause, Command, DeliveryOutcome, DeviceCredentials, DeviceState, Event,
     ExecutionRequest, Refusal, TelemetryMessage, TwinSection, WriteOrigin,
@@ -210,6 +210,7 @@ pub(crate) fn affects_mirror(event: &Event) -> bool {
             ..
         } => true,
         Event::TwinSectionChanged(change) => change.section != TwinSection::Reported,
+        Event::AlarmChanged(changed) => changed.alarm.steps.last().is_some_and(|it| it.note == LOST_ALARM_NOTE),
         Event::Edge(event) => match &**event {
             EdgeEvent::IdentityChanged(identity) => identity.revoked_at.is_some(),
             EdgeEvent::InstancesChanged { ends_polls, .. } => *ends_polls,

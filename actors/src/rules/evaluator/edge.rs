@@ -6,7 +6,7 @@ use super::super::telemetry_input::InputOrigin;
 use super::edits::LIVE_NOTE;
 use super::{RuleEvaluator, RULE_REMOVED_NOTE};
 use crate::device::{CloseCause, DeviceState, Event, Policy, ProfileEvent, Refusal};
-use crate::edge::{AlarmRecord, EdgeEvent, EdgeState, EDGE_OFFLINE, EDGE_TIME_PROPERTY};
+use crate::edge::{AlarmRecord, EdgeEvent, EdgeState, EDGE_OFFLINE, EDGE_TIME_PROPERTY, LOST_ALARM_NOTE};
 use crate::id::{DeviceId, DeviceKey, GatewayId};
 use crate::rules::context::RuleInput;
 use crate::rules::{
@@ -124,7 +124,7 @@ impl<'a> RuleEvaluator<'a> {
             .is_some_and(|alarm| alarm.raised_at.is_some() && !alarm.shadow);
         let is_new = record.change == AlarmTransition::Raised && record.note != LIVE_NOTE;
         if is_raised && is_new && self.is_raised_by_edge(&rule.name) {
-            self.abandon_alarm(rule, by, "the edge has lost the state of this alarm");
+            self.abandon_alarm(rule, by, LOST_ALARM_NOTE);
         } else if record.change == AlarmTransition::Cleared && record.note == RULE_REMOVED_NOTE {
             self.abandon_alarm(rule, by, RULE_REMOVED_NOTE);
         }

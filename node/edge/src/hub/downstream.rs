@@ -88,7 +88,8 @@ impl EdgeHub {
         if !is_whole && state.inherited_edge().is_some() {
             return Ok((FetchResult::OutOfScope, DeviceExtras::default()));
         }
-        let extras = Some(DeviceExtras::of(&state)).filter(|_| state.is_in_scope(&key.device, &edge.device));
+        let extras =
+            Some(DeviceExtras::with_open_alarms(&state)).filter(|_| state.is_in_scope(&key.device, &edge.device));
         let needs_reported = is_whole && reported_revision != Some(state.reported_revision());
         let is_withheld = !is_whole && withheld_device::must_withhold(&state);
         let mut result = self.snapshot(edge, (fetch, state), needs_reported).await?;

@@ -103,6 +103,7 @@ impl EdgeUplink {
     pub(super) async fn report_diagnostics(&self) {
         let (mut rule_pace, mut rejection_pace) = (ReportPace::new(), ReportPace::new());
         let (mut rules, mut node_issues) = (Vec::<RuleHealth>::new(), Vec::new());
+        let mut lost_alarm_pace = ReportPace::new();
         let mut could_mirror_children = self.can_mirror_children();
         loop {
             sleep(TICK).await;
@@ -135,6 +136,11 @@ impl EdgeUplink {
                     // If this fails, the next comparison with upstream finds the device.
                     let _ = self.apply(&device, EdgeCommand::ReportRejections).await;
                 }
+            }
+            // Upstream does not announce every way in which such an alarm can end.
+            if self.lost_alarms_problem().is_some() && lost_alarm_pace.admit() {
+                let devices = lock(&self.lost_alarms).devices();
+                self.work.send_modify(|work| work.changed.extend(devices));
             }
             if !std::mem::replace(&mut could_mirror_children, self.can_mirror_children()) && could_mirror_children {
                 self.work.send_modify(|work| work.needs_resync = true);

@@ -21,6 +21,7 @@ mod forwarding;
 mod images;
 mod logins;
 mod logs;
+mod lost_alarms;
 mod operations;
 mod parking;
 mod poller;
@@ -187,6 +188,7 @@ pub struct EdgeUplink {
     /// The last state that was read of the device that represents the edge.
     known_state: Mutex<DeviceState>,
     diagnostics: Mutex<diagnostics::Diagnostics>,
+    lost_alarms: Mutex<lost_alarms::LostAlarms>,
     parking: watch::Sender<parking::ParkedIndex>,
     /// Until then, upstream is taken to know no offers.
     fallback_until: Mutex<Option<Instant>>,
@@ -219,6 +221,7 @@ impl EdgeUplink {
             agent_contact: Mutex::default(),
             known_state: Mutex::default(),
             diagnostics: Mutex::default(),
+            lost_alarms: Mutex::default(),
             parking: watch::Sender::default(),
             fallback_until: Mutex::default(),
         });

@@ -101,6 +101,7 @@ impl EdgeUplink {
                 .then(|| OFFLINE_TOO_LONG.to_owned()),
         );
         problems.extend(self.low_disk_problem());
+        problems.extend(self.lost_alarms_problem());
         problems.extend(lock(&self.problems).values().filter(|_| connection.is_up()).cloned());
         let diagnostics = lock(&self.diagnostics).clone();
         problems.extend(diagnostics.problems);

@@ -20,7 +20,7 @@ use super::whole::{awaited_report, ReportWaits};
 use super::{local_key, EdgeUplink, RoutineCheck, SyncWork};
 use crate::calls::{call_for_state, read_state};
 use crate::protocol::{EdgeError, EdgeRequest, FetchResult, FETCH_DEVICES_MAX};
-use crate::{withheld_device, Result, DEADLINE};
+use crate::{lock, withheld_device, Result, DEADLINE};
 
 /// How often devices are checked whose twin waits for an upload.
 const PROPOSAL_INTERVAL: Duration = Duration::from_millis(200);
@@ -319,6 +319,7 @@ impl EdgeUplink {
                             FetchResult::OutOfScope => {
                                 Box::pin(self.check_not_renamed(id, state, heads.era)).await?;
                                 self.apply(id, EdgeCommand::Remove).await?;
+                                lock(&self.lost_alarms).set(id, Vec::new());
                                 self.release_login(id, state, None).await.map(|()| (0, None))
                             }
                             FetchResult::Failed(reason) => Err(EdgeError::Unavailable(reason)),
@@ -403,6 +404,8 @@ impl EdgeUplink {
         self.claim_login(id, assignment.and_then(|it| it.login.as_ref()))
             .await?;
         let (before, state) = (state, call_for_state(&self.cluster, &key, command).await?);
+        let lost = whole.as_ref().map(|(extras, _)| extras.lost_alarms(&state));
+        lock(&self.lost_alarms).set(id, lost.unwrap_or_default());
         self.release_login(id, before, state.login()).await?;
         Box::pin(self.remove_replaced_child(id, &state)).await?;
         if is_disabled {

@@ -75,6 +75,10 @@ impl WorkingState<'_> {
         if has_news && !is_current && extras.reported_revision > 0 {
             sync.snapshot.digest = 0;
         }
+        // The uplink lists them only in memory, so it must fetch the device again after a restart.
+        if !extras.lost_alarms(&self.state).is_empty() {
+            sync.snapshot.digest = 0;
+        }
         extension.used_certificate = extension
             .used_certificate
             .filter(|used| self.remove_ended_credentials(&mut sync.snapshot, used));
