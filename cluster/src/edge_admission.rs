@@ -127,6 +127,8 @@ pub struct EdgeAdmission {
     pub rejecting: Mutex<BTreeSet<DeviceId>>,
     /// Bytes that were deleted from the buffer, and whose space may not have returned yet.
     pub deleted_bytes: AtomicU64,
+    /// QoS 0 messages and wills that found no room, and that [`OutboxHeads::dropped`] does not include yet.
+    pub unrecorded_drops: AtomicU64,
     evaluated: EvaluatedMessages,
     shares: Mutex<DeviceShares>,
 }
@@ -148,6 +150,7 @@ impl EdgeAdmission {
             is_initializing: AtomicBool::default(),
             rejecting: Mutex::default(),
             deleted_bytes: AtomicU64::default(),
+            unrecorded_drops: AtomicU64::default(),
             evaluated: EvaluatedMessages::default(),
             shares: Mutex::default(),
         }
@@ -328,6 +331,10 @@ impl OutboundPolicy for EdgeAdmission {
     fn note_rejection(&self, device: &DeviceId) {
         let mut devices = self.rejecting.lock().unwrap_or_else(PoisonError::into_inner);
         devices.insert(device.clone());
+    }
+
+    fn note_drop(&self) {
+        self.unrecorded_drops.fetch_add(1, Relaxed);
     }
 
     fn records_presence(&self) -> bool {

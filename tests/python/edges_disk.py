@@ -103,6 +103,7 @@ def full_buffer(cloud: Stamp, edge: Stamp) -> None:
     site.plug()
     assert [it["body"] for it in site.stored("pump")] == ["overtakes", {"t": 21}, {"t": 91}]
     assert [it["valve"] for it in pump.of("twin")] == ["closed", "open", "closed"], "no reading is evaluated twice"
+    eventually("the QoS 0 message counts as dropped", lambda: site.status()["dropped"] == 1)
 
 
 def chatty_device(cloud: Stamp, edge: Stamp) -> None:

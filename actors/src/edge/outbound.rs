@@ -23,6 +23,9 @@ pub trait OutboundPolicy: Send + Sync + std::fmt::Debug {
     /// The device's list of rejected messages has a new entry.
     fn note_rejection(&self, device: &DeviceId);
 
+    /// A message that its sender will not repeat has found no room.
+    fn note_drop(&self);
+
     /// `false` once the reserve for state is used up too. The records of rules are then deferred.
     fn records_transitions(&self) -> bool;
 
@@ -107,10 +110,13 @@ pub(crate) fn outbound_event(
     let mirror = state.mirror()?;
     let record_of = |(index, event): (usize, &Event)| {
         Some(OutboundRecord::State(match event {
-            // Devices reconnect while the buffer is full, and their wills would use up the reserve for alarms.
-            Event::TelemetryRecorded(recorded) if recorded.will && !edge.outbound.records_presence() => return None,
             Event::TelemetryRecorded(recorded) => {
                 let queue = edge.outbound.queue_of(device, &recorded.telemetry)?;
+                // Devices reconnect while the buffer is full, and their wills would use up the reserve for alarms.
+                if recorded.will && !edge.outbound.records_presence() {
+                    edge.outbound.note_drop();
+                    return None;
+                }
                 return Some(match state.mirror_extension() {
                     Some(_) => OutboundRecord::MarkedTelemetry { event: index, queue },
                     None => OutboundRecord::Telemetry { event: index, queue },

@@ -66,7 +66,7 @@ pub struct EdgeView {
     pub backlog: Option<EdgeBacklogView>,
     /// Messages that upstream has confirmed, including rejected and resent ones.
     pub uploaded: u64,
-    /// Low-priority messages that were dropped from a full buffer.
+    /// Low-priority messages, QoS 0 messages and wills that were dropped because the buffer or the disk was full.
     pub dropped: u64,
     /// Buffered messages and state changes that were lost to damage on the edge's disk.
     #[serde(default)]

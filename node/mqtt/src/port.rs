@@ -113,6 +113,8 @@ pub trait DevicePort: Send + Sync + 'static {
     fn edge_has_room(&self, _device: &DeviceId, _queue: Option<EdgeQueue>) -> bool {
         true
     }
+    /// Counts a QoS 0 publish for which the edge had no room.
+    fn count_edge_drop(&self) {}
     /// The cluster, while any of its tenants has an `ingest` SLO.
     fn ingest_slos(&self) -> Option<&cluster::Cluster> {
         None
@@ -227,6 +229,11 @@ impl DevicePort for cluster::Cluster {
     }
     fn edge_has_room(&self, device: &DeviceId, queue: Option<EdgeQueue>) -> bool {
         cluster::Cluster::edge_has_room(self, Some(device), &[queue])
+    }
+    fn count_edge_drop(&self) {
+        if let Some(admission) = self.edge_admission() {
+            admission.note_drop();
+        }
     }
     fn take_messages(&self, device: DeviceKey, take: TakeMessages, reply: FetchCallback) {
         let cluster = self.clone();

@@ -55,14 +55,15 @@ impl WithheldLane {
         }
     }
 
-    fn push(&mut self, publish: Box<Publish>, bytes: usize) {
+    /// Returns whether the publish is lost: the client does not resend one with QoS 0.
+    fn push(&mut self, publish: Box<Publish>, bytes: usize) -> bool {
         self.has_overflowed |= self.bytes >= LANE_BYTES_MAX;
+        let is_lost = self.has_overflowed && publish.packet_id.is_none();
         if !self.has_overflowed {
             self.bytes += bytes;
             self.publishes.push_back((publish, bytes));
-        } else if publish.packet_id.is_none() {
-            metrics::publish_dropped(LABEL);
         }
+        is_lost
     }
 
     fn has_original_of(&self, publish: &Publish) -> bool {
@@ -158,13 +159,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         if let Some(message) = message {
             self.evaluate_rules(&publish, device, message);
         }
-        if may_be_lost {
+        let is_lost = if may_be_lost {
             self.count_failed(1);
-            metrics::publish_dropped(LABEL);
+            true
         } else {
             let lanes = &mut self.withheld.get_or_insert_default().lanes;
             let lane = lanes.entry(queue).or_insert_with(|| WithheldLane::new(id));
-            lane.push(publish, bytes);
+            lane.push(publish, bytes)
+        };
+        if is_lost {
+            metrics::publish_dropped(LABEL);
+            self.shared.devices.count_edge_drop();
         }
         None
     }

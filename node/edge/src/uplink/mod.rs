@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | `poller` | Reports the status, learns of changes and runs method calls, and starts the `rewind` after a restore. The other tasks wait until it is connected |
 //! | `uploader` | Sends the buffer, by priority. `settlement` parks what upstream refuses, and `replay` offers it again |
-//! | `retention` | Keeps the buffer within its limit, and enforces `offline_max` |
+//! | `retention` | Keeps the buffer within its limit, counts the drops, and enforces `offline_max` |
 //! | `sync` | Mirrors the devices, with their `definitions` and the `trust` settings |
 //! | `images` | Caches artifacts |
 //! | `settings` | Applies the settings from upstream, and reverts those that fail their `trial` |
@@ -256,6 +256,7 @@ impl EdgeUplink {
             self.poll_upstream(),
             self.upload_buffer(replica.outbox_heads()),
             self.enforce_limits(replica.outbox_heads()),
+            self.record_drops(),
             self.watch_trials(),
             self.sync_devices(),
             self.report_diagnostics(),

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use actors::edge::EdgeQueue;
 use actors::level::Level;
-use cluster::api::{OutboxChange, OutboxHeads, QueueSpan};
+use cluster::api::{OutboxChange, OutboxHeads, QueueSpan, UploadSettlement};
 use cluster::catalog::DefinitionKind;
 use cluster::edge_admission::{BUFFER_FULL, OFFLINE_TOO_LONG};
 use tokio::sync::watch;
@@ -27,6 +27,8 @@ const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The shortest interval between two checks, and between two warnings about dropped messages.
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+/// How often the count of dropped QoS 0 messages and wills is written to the disk.
+const DROP_RECORD_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The confirmed position of each queue at some time.
 type ConfirmedMark = (Instant, [u64; 4]);
@@ -43,7 +45,7 @@ impl EdgeUplink {
             if heads.dropped > warned && warn_at <= Instant::now() {
                 tracing::warn!(
                     dropped = heads.dropped - warned,
-                    "the buffer is full; dropped the oldest low-priority messages"
+                    "the buffer is full; dropped low-priority messages, QoS 0 messages or wills"
                 );
                 (warn_at, warned) = (Instant::now() + WARNING_INTERVAL, heads.dropped);
             }
@@ -58,6 +60,30 @@ impl EdgeUplink {
                 _ = changes.changed() => sleep(CHECK_INTERVAL).await,
                 _ = connection.changed() => {}
                 () = cluster::aligned_tick::sleep(DISK_CHECK_INTERVAL) => {}
+            }
+        }
+    }
+
+    /// Moves the drops that are counted in memory to the buffer's own count, which survives a restart.
+    pub(super) async fn record_drops(&self) {
+        let unrecorded = &self.admission.unrecorded_drops;
+        loop {
+            sleep(DROP_RECORD_INTERVAL).await;
+            let can_write = self.cluster.level() >= Level::UNATTENDED_EDGES && !self.cluster.is_disk_low();
+            if !can_write || unrecorded.load(Relaxed) == 0 {
+                continue;
+            }
+            let Ok(heads) = self.heads() else { continue };
+            // Taken before the write, because a metric would keep a total that was briefly too high.
+            let dropped = unrecorded.swap(0, Relaxed);
+            let settlement = UploadSettlement {
+                era: heads.era,
+                parked: (heads.extension.parked, heads.extension.parked),
+                dropped,
+                ..UploadSettlement::default()
+            };
+            if self.settle(settlement).await.is_err() {
+                unrecorded.fetch_add(dropped, Relaxed);
             }
         }
     }

@@ -121,7 +121,7 @@ impl EdgeUplink {
                 queues: heads.queues.map(|queue| queue.pending),
                 oldest_unsent_at,
                 uploaded: heads.uploaded,
-                dropped: heads.dropped,
+                dropped: heads.dropped + self.admission.unrecorded_drops.load(Relaxed),
                 damaged: heads.extension.damaged,
                 rejected: heads.rejected,
                 parked: heads.extension.parked,

@@ -208,7 +208,7 @@ metrics_table! {
     EDGE_FORWARDED Counter "holdfast_edge_forwarded_requests_total" ["tenant", "edge", "service", "result"] "requests"
         "Provisioning and EST requests that an edge has forwarded upstream.";
     EDGE_DROPPED Counter "holdfast_edge_dropped_messages_total" ["tenant", "edge"] "messages"
-        "Low-priority messages that an edge has dropped from its full buffer.";
+        "Low-priority messages, QoS 0 messages and wills that an edge has dropped for lack of space.";
     EDGE_PARKED Gauge "holdfast_edge_parked_records" ["tenant", "edge"] "records"
         "Records that upstream has refused, and that an edge keeps. Aggregate nodes with max.";
     EDGE_DAMAGED Counter "holdfast_edge_damaged_messages_total" ["tenant", "edge"] "messages"
