@@ -12,12 +12,15 @@ use std::time::Duration;
 use actors::wire::duration;
 use clap::{Args, Subcommand};
 use node_api::client::{ApiClient, ApiResponse};
-use node_api::edges::CreateEdgeBody;
+use node_api::edges::{CreateEdgeBody, EdgeView};
 
 use crate::device::{client, ClusterTarget};
 use crate::failure::{CliError, Exit};
 use crate::output::OutputMode;
 use crate::value_parsers;
+
+/// A revocation must not wait long for the status that only serves a warning.
+const BACKLOG_CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Subcommand, Clone, Debug)]
 pub enum EdgeCliCommand {
@@ -124,7 +127,9 @@ pub async fn run(command: EdgeCliCommand, mode: OutputMode) -> Result<(), CliErr
                 allow_direct,
                 ttl_secs: Some(ttl.as_secs()),
             };
-            print(client(&target)?.create_edge(&body).await?, mode, report::token);
+            let client = client(&target)?;
+            print(client.create_edge(&body).await?, mode, report::token);
+            report::warn_of_backlog(last_status(&client, &body.name).await.as_ref());
         }
         EdgeCliCommand::Init(args) => init::run(args, mode).await?,
         EdgeCliCommand::List(target) => print(client(&target)?.list_edges().await?, mode, report::list),
@@ -160,13 +165,17 @@ pub async fn run(command: EdgeCliCommand, mode: OutputMode) -> Result<(), CliErr
             );
         }
         EdgeCliCommand::Trust(args) => trust::run(args, mode).await?,
-        EdgeCliCommand::Revoke(edge) => print(
-            client(&edge.target)?.revoke_edge(&edge.name).await?,
-            mode,
-            report::revocation,
-        ),
+        EdgeCliCommand::Revoke(NamedEdge { name, target }) => {
+            let client = client(&target)?;
+            let before = last_status(&client, &name).await;
+            print(client.revoke_edge(&name).await?, mode, report::revocation);
+            report::warn_of_backlog(before.as_ref());
+        }
         EdgeCliCommand::Delete(NamedEdge { name, target }) => {
-            client(&target)?.delete_edge(&name).await?;
+            let client = client(&target)?;
+            let before = last_status(&client, &name).await;
+            client.delete_edge(&name).await?;
+            report::warn_of_backlog(before.as_ref());
             mode.print_line(&serde_json::json!({ "deleted": name }), &format!("deleted edge {name}"));
         }
         EdgeCliCommand::Logs(args) => remote::logs(args, mode).await?,
@@ -180,6 +189,11 @@ pub async fn run(command: EdgeCliCommand, mode: OutputMode) -> Result<(), CliErr
 
 fn print<T>(response: ApiResponse<T>, mode: OutputMode, as_text: fn(&T)) {
     mode.print(&response.raw, || as_text(&response.body));
+}
+
+async fn last_status(client: &ApiClient, name: &str) -> Option<EdgeView> {
+    let response = tokio::time::timeout(BACKLOG_CHECK_TIMEOUT, client.edge(name)).await;
+    Some(response.ok()?.ok()?.body)
 }
 
 async fn caught_up(client: &ApiClient, name: &str) -> Result<(), CliError> {

@@ -216,6 +216,36 @@ pub fn revocation(revoked: &EdgeRevocationView) {
     revoked.keys_to_rotate.iter().for_each(|device| output::line(device));
 }
 
+/// For a command that ends the uploads of the edge's current machine.
+pub fn warn_of_backlog(edge: Option<&EdgeView>) {
+    if let Some(text) = edge.and_then(backlog_warning) {
+        output::warning(&text);
+    }
+}
+
+/// A revoked edge is always disconnected, so only its known records count.
+fn backlog_warning(edge: &EdgeView) -> Option<String> {
+    let (unsent, parked) = (edge.backlog.as_ref()?.messages, edge.parked);
+    let (name, contact) = (&edge.name, or_dash(edge.last_contact.as_ref()));
+    let mut findings = Vec::new();
+    if unsent > 0 || parked > 0 {
+        findings.push(format!(
+            "had {unsent} unsent and {parked} parked records at its last contact"
+        ));
+    }
+    if edge.state == "disconnected" {
+        findings.push(format!("is disconnected, so its backlog since {contact} is unknown"));
+    }
+    if findings.is_empty() {
+        return None;
+    }
+    let findings = findings.join(", and ");
+    Some(format!(
+        "edge {name} {findings}. Such records exist only in its data directory, so keep that until they are uploaded, \
+         if necessary after `holdfast edge create {name} --replace` and `holdfast edge init` on its directory"
+    ))
+}
+
 /// Upstream does not know the backlog of a disconnected edge.
 fn staleness(edge: &EdgeView) -> &'static str {
     if edge.connected || edge.allow_direct.is_none() {
@@ -227,4 +257,42 @@ fn staleness(edge: &EdgeView) -> &'static str {
 
 fn or_dash(value: Option<impl ToString>) -> String {
     value.map_or_else(|| "-".to_owned(), |value| value.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use node_api::edges::EdgeBacklogView;
+
+    use super::*;
+
+    #[test]
+    fn only_an_edge_that_may_have_records_causes_a_warning() {
+        for (state, unsent, parked, expected) in [
+            ("connected", Some(0), 0, None),
+            ("revoked", Some(0), 0, None),
+            ("disconnected", None, 0, None),
+            ("connected", Some(7), 0, Some("7 unsent")),
+            ("revoked", Some(0), 3, Some("3 parked")),
+            ("disconnected", Some(0), 0, Some("is unknown")),
+        ] {
+            let backlog = unsent.map(|messages| EdgeBacklogView {
+                messages,
+                bytes: 0,
+                limit_bytes: 0,
+                configured_limit_bytes: 0,
+                oldest_unsent_at: None,
+                by_priority: BTreeMap::new(),
+            });
+            let warning = backlog_warning(&EdgeView {
+                state: state.to_owned(),
+                backlog,
+                parked,
+                ..EdgeView::default()
+            });
+            assert_eq!(warning.is_some(), expected.is_some(), "{state} {unsent:?} {parked}");
+            assert!(warning.unwrap_or_default().contains(expected.unwrap_or_default()));
+        }
+    }
 }
