@@ -65,6 +65,8 @@ pub struct EdgeExtension {
     pub adopted_at: Option<Timestamp>,
     /// The cursors that have left [`EdgeState::cursors`], while the edge may still resend their records.
     pub retired_cursors: Vec<UploadCursor>,
+    /// The time of the change that [`Self::reported_revision`] names.
+    pub reported_elsewhere_at: Option<Timestamp>,
 }
 
 /// How a child belongs to an edge through its gateway device, or a module identity through its device.
@@ -136,7 +138,8 @@ pub struct UploadCursor {
     pub rejected: u64,
 }
 
-/// A value that a rule wrote on the edge, and that was not applied upstream.
+/// A value that a rule wrote on the edge, and that was not applied upstream. For the reported properties: a value from
+/// the edge's backlog that has replaced one that may be newer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TwinConflict {
     pub at: Timestamp,
@@ -145,7 +148,7 @@ pub struct TwinConflict {
     /// JSON, like `upstream_value`.
     pub edge_value: String,
     pub upstream_value: String,
-    /// See [`super::TwinProposal::based_on`].
+    /// See [`super::TwinProposal::based_on`]; for the reported properties, [`EdgeExtension::reported_revision`].
     pub based_on: u64,
     /// `false` if no rule has this action any more.
     pub has_rule: bool,
@@ -344,7 +347,11 @@ impl EdgeEvent {
                 all.extend_from_slice(values);
             }
             Self::InheritanceChanged(inheritance) => edge.extension.inheritance = inheritance.clone(),
-            Self::ReportedElsewhere(revision) => edge.extension.reported_revision = *revision,
+            Self::ReportedElsewhere(revision) => {
+                if std::mem::replace(&mut edge.extension.reported_revision, *revision) != *revision {
+                    edge.extension.reported_elsewhere_at = state.twin.section(TwinSection::Reported).updated_at;
+                }
+            }
             Self::MirrorExtended(mirror) => edge.extension.mirror = Some(*mirror),
             Self::Adopted(at) => edge.extension.adopted_at = Some(*at),
             Self::CursorRetired(cursor) => edge.extension.retired_cursors.push(*cursor),

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use actors::device::{
-    apply, decide, ActiveJobSet, Command, DeviceState, Event, Policy, Precondition, RegistrationStatus,
-    TelemetryMessage,
+    apply, decide, ActiveJobSet, Command, DeviceState, Event, Policy, Precondition, RegistrationStatus, SectionWrite,
+    TelemetryMessage, TwinSection, WriteMode,
 };
 use actors::edge::{
-    EdgeCommand, EdgeContact, EdgeDirectory, EdgeOptions, EdgeQueue, RecordBody, RecordUpload, EDGE_TIME_PROPERTY,
+    EdgeCommand, EdgeContact, EdgeDirectory, EdgeEvent, EdgeOptions, EdgeQueue, RecordBody, RecordUpload, StateRecord,
+    EDGE_TIME_PROPERTY,
 };
 use actors::id::{DeviceId, DeviceKey, TenantId};
 use actors::level::Level;
@@ -343,5 +344,37 @@ fn a_backlog_that_a_time_window_skips_is_counted_as_late() {
         let counts = rules.all[0].unevaluated.counts();
         let late = counts.iter().find(|it| it.reason == SkipReason::Late);
         assert_eq!(late.map_or(0, |it| it.count), expected, "{rule} {wait_ms}");
+    }
+}
+
+#[test]
+fn a_backlog_that_replaces_a_later_direct_report_is_a_conflict() {
+    let report = |upstream: &mut Upstream, json: &str, at: Timestamp| {
+        let write = SectionWrite {
+            section: TwinSection::Reported,
+            mode: WriteMode::Merge,
+            json: json.to_owned(),
+        };
+        let upload = RecordUpload {
+            edge: edge(),
+            queue: EdgeQueue::State,
+            run: upstream.state.version,
+            records: vec![(0, Some(at), RecordBody::State(StateRecord::Reported(write)))],
+        };
+        upstream.run(&EdgeCommand::Upload(upload).into());
+    };
+    for (at, expected) in [(NOW, "mode: 2 for 9"), (NOW.plus_millis(1_000), "")] {
+        let mut upstream = Upstream::new(THRESHOLD);
+        report(&mut upstream, r#"{"mode":9,"cell":4}"#, NOW);
+        // The device actor marks a direct report in this way.
+        let version = upstream.state.twin.section(TwinSection::Reported).version;
+        let marker = Event::from(EdgeEvent::ReportedElsewhere(version));
+        apply(&mut upstream.state, &marker, upstream.now).unwrap();
+        upstream.now = NOW.plus_millis(2_000);
+        report(&mut upstream, r#"{"mode":1,"cell":4}"#, at);
+        report(&mut upstream, r#"{"mode":2,"added":1}"#, at);
+        let conflicts = upstream.state.edge.as_ref().unwrap().conflicts.iter();
+        let found = conflicts.map(|it| format!("{}: {} for {}", it.path.join("."), it.edge_value, it.upstream_value));
+        assert_eq!(Vec::from_iter(found).join(", "), expected);
     }
 }

@@ -177,7 +177,7 @@ function Conflicts({ name }: { name: string }) {
           { title: 'Device', cell: ({ device }) => device },
           { title: 'Path', cell: ({ path }) => path },
           { title: 'Edge wrote', cell: ({ edge_value }) => JSON.stringify(edge_value) },
-          { title: 'Upstream kept', cell: ({ upstream_value }) => JSON.stringify(upstream_value) },
+          { title: 'Upstream had', cell: ({ upstream_value }) => JSON.stringify(upstream_value) },
           { title: 'Reason', cell: ({ reason }) => reason },
         ]}
       />

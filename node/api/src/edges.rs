@@ -195,16 +195,17 @@ pub struct EdgeRevocationView {
     pub keys_to_rotate: Vec<String>,
 }
 
-/// A value that a rule wrote on the edge, and that upstream did not apply.
+/// A value that a rule wrote on the edge, and that upstream did not apply; or a reported property from the edge's
+/// backlog that replaced a value that may be newer.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct EdgeConflictView {
     pub device: String,
     /// Such as `desired.valve`.
     pub path: String,
-    /// When the rule wrote it.
+    /// When it was written on the edge.
     pub at: String,
     pub edge_value: Value,
-    /// The value that was kept.
+    /// The value that was kept; for a reported property, the one that was replaced.
     pub upstream_value: Value,
     pub reason: String,
 }

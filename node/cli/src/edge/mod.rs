@@ -63,7 +63,7 @@ pub enum EdgeCliCommand {
         #[command(flatten)]
         target: ClusterTarget,
     },
-    /// List the twin values of local rules that upstream did not apply
+    /// List the twin values on which an edge and upstream conflicted
     #[command(after_help = "Example:\n  holdfast edge conflicts plant-7 --dir /tmp/hf")]
     Conflicts(NamedEdge),
     /// Print the last lines of the log of an edge or of one of its modules

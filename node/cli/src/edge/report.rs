@@ -178,7 +178,7 @@ pub fn conflicts(list: &EdgeConflictList) {
         ]
     });
     output::wrapped_table(
-        &["time", "device", "path", "edge wrote", "upstream kept", "reason"],
+        &["time", "device", "path", "edge wrote", "upstream had", "reason"],
         rows.collect(),
     );
     if list.total > list.items.len() as u64 {

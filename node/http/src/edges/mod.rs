@@ -173,7 +173,7 @@ pub async fn delete(context: HttpRequestContext, name: web::Path<String>) -> Res
 
 #[utoipa::path(get, path = "/api/v1/edges/{name}/conflicts", tag = "edges", operation_id = "listEdgeConflicts",
     params(("name" = String, Path, description = "Edge")),
-    responses((status = 200, description = "Twin values of local rules that upstream did not apply", body = EdgeConflictList),
+    responses((status = 200, description = "Twin values on which the edge and upstream conflicted", body = EdgeConflictList),
               (status = 404, description = "The tenant has no such edge")))]
 pub async fn conflicts(context: HttpRequestContext, name: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let devices = hub(&context)?.devices(&context.device(&name)?).await?;

@@ -1,6 +1,6 @@
 //! Converts the status of an edge to its API form. Text from an edge is not trusted, and may reach a terminal.
 
-use actors::device::DeviceState;
+use actors::device::{DeviceState, TwinSection};
 use actors::edge::{EdgeQueue, TwinConflict};
 use actors::id::DeviceId;
 use node_api::edges::{EdgeBacklogView, EdgeConflictView, EdgeModuleStatus, EdgeModuleView, EdgeParkedView, EdgeView};
@@ -57,7 +57,9 @@ pub fn of_uplink(mut status: UplinkStatus) -> EdgeView {
 }
 
 pub fn of_conflict((device, conflict): (&DeviceId, &TwinConflict)) -> EdgeConflictView {
-    let reason = if conflict.has_rule {
+    let reason = if conflict.section == TwinSection::Reported {
+        "the backlog replaced a value that may be newer; have the device report it again"
+    } else if conflict.has_rule {
         "changed or managed upstream"
     } else {
         "no edge rule has this action"

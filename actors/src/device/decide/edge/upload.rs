@@ -6,7 +6,7 @@ use crate::device::decide::DecisionContext;
 use crate::device::document::{parse_object, CanonicalJson, CanonicalObject};
 use crate::device::jobs::{insert, leaves, value_at};
 use crate::device::twin::{apply_write, with_model_of};
-use crate::device::twin_merge::{decide_property, PropertyVerdict};
+use crate::device::twin_merge::{decide_property, difference, PropertyVerdict};
 use crate::device::{
     check_section_write, check_telemetry, CloseCause, Command, Event, ExecutionRequest, Refusal, RejectionEvent,
     SectionWrite, TelemetryMessage, TwinSection, WriteMode, WriteOrigin,
@@ -21,6 +21,8 @@ use crate::time::Timestamp;
 
 /// Maximum size of a value in a conflict.
 const CONFLICT_VALUE_BYTES_MAX: usize = 256;
+/// Maximum number of conflicts for one report, which is as many as a device keeps.
+const REPORT_CONFLICTS_MAX: usize = 16;
 
 impl DecisionContext<'_> {
     /// Stops at the first record that is refused for now. The cursor stays before it, so the edge can offer it again.
@@ -176,9 +178,15 @@ impl DecisionContext<'_> {
                 };
                 let version = self.state.twin.section(write.section).version.saturating_add(1);
                 let marker = (has_left && sender.is_offer).then(|| EdgeEvent::FormerReportApplied(version).into());
+                let conflicts = if has_left {
+                    Vec::new()
+                } else {
+                    self.report_conflicts(&json, at)
+                };
                 [self.section_event(write.section, json)]
                     .into_iter()
                     .chain(marker)
+                    .chain(conflicts)
                     .collect()
             }
             StateRecord::DesiredDelivered(version) => {
@@ -243,6 +251,38 @@ impl DecisionContext<'_> {
         let reported = self.state.twin.section(TwinSection::Reported);
         let own_version = self.state.edge.as_ref().map(|edge| edge.extension.former_report);
         sender.removed_at.is_some() && reported.updated_at > sender.removed_at && own_version != Some(reported.version)
+    }
+
+    /// The conflicts for the values that a report from time `at` replaces, if the device has reported upstream since.
+    /// `json` is the resulting document. It applies all the same, because properties have no times of their own.
+    fn report_conflicts(&self, json: &str, at: Timestamp) -> Vec<Event> {
+        let edge = self.state.edge.as_deref();
+        let Some(edge) = edge.filter(|edge| edge.extension.reported_elsewhere_at > Some(at)) else {
+            return Vec::new();
+        };
+        let (section, based_on) = (TwinSection::Reported, edge.extension.reported_revision);
+        let stored = self.state.twin.section(section).json.as_deref();
+        let before = parse_object(stored.unwrap_or("{}")).unwrap_or_default();
+        let changes = leaves(&difference(&before, &parse_object(json).unwrap_or_default()));
+        let conflicts = changes.into_iter().filter_map(|(path, value)| {
+            let replaced = value_at(&before, &path)?;
+            // An earlier record of the backlog may have replaced the value already.
+            let earlier = edge
+                .conflicts
+                .iter()
+                .find(|it| (it.section, &it.path, it.based_on) == (section, &path, based_on));
+            let upstream_value = earlier.map_or_else(|| shown(Some(replaced)), |it| it.upstream_value.clone());
+            Some(Event::from(EdgeEvent::ConflictFound(TwinConflict {
+                at,
+                section,
+                path,
+                edge_value: shown(Some(&value)),
+                upstream_value,
+                based_on,
+                has_rule: false,
+            })))
+        });
+        conflicts.take(REPORT_CONFLICTS_MAX).collect()
     }
 
     fn has_connected_directly_since(&self, at: Timestamp) -> bool {
