@@ -15,6 +15,7 @@ use futures::{stream, StreamExt as _, TryStreamExt as _};
 use super::window_queue::{PendingWindow, WindowQueue};
 use crate::api::RULE_GROUPS_MAX;
 use crate::catalog::group_windows::{self, GroupWindows};
+use crate::catalog::stamps::{FailoverRecord, TenantReplication};
 use crate::catalog::{write_catalog, CatalogCommand};
 use crate::handle::Cluster;
 use crate::raft::group::RaftGroup;
@@ -79,6 +80,7 @@ impl GroupEvaluator {
         let rules = rule_set
             .enabled_tenants()
             .flat_map(|(tenant, rules)| rules.all.iter().map(move |rule| (tenant, rules, rule)));
+        let stamps = cluster.tenants().borrow().stamps().clone();
         let mut previous = std::mem::take(&mut self.queues);
         // A failing shard costs one timeout per round, regardless of the number of rules.
         let mut unavailable = BTreeSet::new();
@@ -99,8 +101,21 @@ impl GroupEvaluator {
             if !unavailable.is_empty() {
                 *available_since = cluster.clock().now();
             }
-            let complete_since = queue.reset_at.max(*available_since);
+            let record = stamps.tenants.get(&tenant);
+            // A takeover sets both times, and each can advance later for other reasons.
+            let active_since = record.map_or(Timestamp(0), |record| record.since.min(rules.tenant_changed));
+            let failover = record.and_then(TenantReplication::current_failover);
+            let complete_since = queue.reset_at.max(*available_since).max(active_since);
             while let Some(oldest) = queue.pending.front().filter(|oldest| oldest.missing.is_empty()) {
+                let window = (oldest.window.from, oldest.window.to);
+                if rule.silent_ms.is_none() && failover.is_some_and(|it| overlaps_failover(window, it, active_since)) {
+                    tracing::warn!(
+                        rule = rule.name,
+                        "skipped a window of a group rule: it overlaps a failover"
+                    );
+                    queue.pop();
+                    continue;
+                }
                 let evaluated = evaluate(
                     cluster,
                     (tenant, rules, rule),
@@ -130,6 +145,11 @@ impl GroupEvaluator {
             self.recorded = progress;
         }
     }
+}
+
+/// Whether a window lacks readings: those that were not replicated, and those from before this stamp became active.
+fn overlaps_failover((from, to): (Timestamp, Timestamp), failover: FailoverRecord, active_since: Timestamp) -> bool {
+    failover.at.minus_millis(failover.lag_ms) < to && from < active_since.max(failover.at)
 }
 
 /// Adds the sums of the shards that answer. They are read on time, because devices discard old windows.
@@ -203,4 +223,33 @@ async fn evaluate(
         .buffer_unordered(CONCURRENCY)
         .try_collect::<()>()
         .await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_windows_across_a_failover_are_skipped() {
+        let failover = FailoverRecord {
+            epoch: 2,
+            at: Timestamp(100),
+            lag_ms: 30,
+            is_recovered: false,
+        };
+        for (from, to, expected) in [
+            (60, 70, false),
+            (70, 80, true),
+            (0, 200, true),
+            (100, 110, true),
+            (105, 115, false),
+        ] {
+            let window = (Timestamp(from), Timestamp(to));
+            assert_eq!(
+                overlaps_failover(window, failover, Timestamp(105)),
+                expected,
+                "{from}..{to}"
+            );
+        }
+    }
 }
