@@ -31,10 +31,12 @@ pub enum SkipReason {
     TooManyReadings,
     /// Only nodes from [`crate::level::Level::PROFILES`] on can read it.
     MixedSeries,
+    /// Counts windows of a group rule. Requires the same level as `MixedSeries`.
+    TooManyGroups,
 }
 
 impl SkipReason {
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
         Self::Late,
         Self::UnreadableTime,
         Self::WrongType,
@@ -45,6 +47,7 @@ impl SkipReason {
         Self::TooManyRules,
         Self::TooManyReadings,
         Self::MixedSeries,
+        Self::TooManyGroups,
     ];
 
     /// The name used in the API and in metrics.
@@ -60,6 +63,7 @@ impl SkipReason {
             Self::TooManyRules => "too_many_rules",
             Self::TooManyReadings => "too_many_readings",
             Self::MixedSeries => "mixed_series",
+            Self::TooManyGroups => "too_many_groups",
         }
     }
 
@@ -76,6 +80,7 @@ impl SkipReason {
             Self::TooManyRules => "the device has reached its limit of rules with a window, silence or an open alarm",
             Self::TooManyReadings => "one message or batch has more SenML readings than its rules can record",
             Self::MixedSeries => "one component or stream ended the condition of another",
+            Self::TooManyGroups => "the rule has too many groups, so no group was evaluated",
         }
     }
 }

@@ -25,7 +25,9 @@ impl NodeRequest for CountUnevaluated {
             .for_tenant(self.tenant)
             .and_then(|rules| rules.get(&self.rule));
         let mut counts = rule.map(|rule| rule.unevaluated.counts()).unwrap_or_default();
-        counts.retain(|it| it.reason != SkipReason::MixedSeries || policy.active_jobs.level >= Level::PROFILES);
+        if policy.active_jobs.level < Level::PROFILES {
+            counts.retain(|it| !matches!(it.reason, SkipReason::MixedSeries | SkipReason::TooManyGroups));
+        }
         Ok(counts)
     }
 }

@@ -1,7 +1,8 @@
 //! Endpoints for rules, which define alarm conditions and actions, and for their lookup tables.
 
 use actix_web::{web, HttpResponse};
-use actors::rules::{LookupTable, Rule};
+use actors::rules::{LookupTable, Rule, SkipReason};
+use cluster::api::RULE_GROUPS_MAX;
 use cluster::catalog::{DefinitionDraft, StoredDefinition};
 use cluster::requests::alarms::GetRuleStatus;
 use node_analytics::unevaluated;
@@ -63,6 +64,14 @@ async fn watch(context: &HttpRequestContext, rule: &str) -> RuleWatchView {
              {rule}` lists the values that no message has"
         )
     });
+    let too_many_groups = SkipReason::TooManyGroups.name();
+    if let Some(skipped) = all.unevaluated.iter().find(|it| it.reason == too_many_groups) {
+        all.health_issue = Some(format!(
+            "{} windows were not evaluated for any group, because the rule had more than {RULE_GROUPS_MAX} groups; \
+             divide it with `where`, or choose another `per`",
+            skipped.count
+        ));
+    }
     super::edges::rule_health::add_to_watch(context, rule, &mut all).await;
     all.worry.clone_from(&all.health_issue);
     all.set_aside_on.clone_from(&all.disabled_on);

@@ -8,7 +8,7 @@ use actors::device::Command;
 use actors::id::{DeviceKey, ShardId, TenantId};
 use actors::level::Level;
 use actors::ports::CallError;
-use actors::rules::{group_id, GroupVerdict, Rule, RuleRequest, TenantRules};
+use actors::rules::{group_id, GroupVerdict, Rule, RuleRequest, SkipReason, TenantRules};
 use actors::time::Timestamp;
 use futures::{stream, StreamExt as _, TryStreamExt as _};
 
@@ -181,6 +181,19 @@ async fn collect(
     }
 }
 
+/// Returns whether a window with this many groups can be evaluated. If not, it is counted as unevaluated.
+fn check_group_limit(rule: &Rule, groups: usize) -> bool {
+    if groups <= RULE_GROUPS_MAX {
+        return true;
+    }
+    tracing::error!(
+        rule = rule.name,
+        "skipped evaluation of a group rule: it has more than {RULE_GROUPS_MAX} groups"
+    );
+    rule.unevaluated.record(SkipReason::TooManyGroups, "");
+    false
+}
+
 async fn evaluate(
     cluster: &Cluster,
     (tenant, rules, rule): (TenantId, &TenantRules, &Rule),
@@ -189,11 +202,7 @@ async fn evaluate(
     raised: &mut BTreeSet<String>,
 ) -> Result<(), CallError> {
     let (groups, alarmed) = (&pending.sums.groups, &pending.sums.alarmed);
-    if groups.len() > RULE_GROUPS_MAX {
-        tracing::error!(
-            rule = rule.name,
-            "skipped evaluation of a group rule: it has more than {RULE_GROUPS_MAX} groups"
-        );
+    if !check_group_limit(rule, groups.len()) {
         return Ok(());
     }
     let window = (pending.window.from, pending.window.to);
@@ -251,5 +260,15 @@ mod tests {
                 "{from}..{to}"
             );
         }
+    }
+
+    #[test]
+    fn a_window_with_too_many_groups_is_counted_as_unevaluated() {
+        let text = r#"{"per":"tags.site","window":{"tumbling":"10s"},"raise":"avg(body.t) > 50"}"#;
+        let rule = Rule::compile("r", 1, text).unwrap().unwrap();
+        assert!(check_group_limit(&rule, RULE_GROUPS_MAX));
+        assert!(!check_group_limit(&rule, RULE_GROUPS_MAX + 1));
+        let counts = Vec::from_iter(rule.unevaluated.counts().into_iter().map(|it| (it.reason, it.count)));
+        assert_eq!(counts, [(SkipReason::TooManyGroups, 1)]);
     }
 }
