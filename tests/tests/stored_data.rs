@@ -3,10 +3,13 @@
 //! continues serving.
 //!
 //! `tests/released/COMMIT.tar.gz` is the directory of a killed node. It includes `inventory.json`, with the API
-//! responses from that time, and since `85a7ab0b` a backup. To create the archive for a new release, run this with the
+//! responses from that time, and since `85a7ab0b` a backup. To create such an archive, run this with the
 //! released binary:
 //!
 //! `HOLDFAST_BIN=BINARY HOLDFAST_RELEASE=COMMIT cargo test --release --locked --workspace --test processes stored_data`
+//!
+//! From `25e49866` on, a release has a whole installation in `tests/released/installations/`: an encrypted node, its
+//! backup, its archive and an edge. `tests/python/stored_data_fixture.py` records that of a new release.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -23,6 +26,7 @@ use holdfast_tests::clients::raw::{self, RawMqttClient};
 use holdfast_tests::clients::tools::write_secret;
 use holdfast_tests::clients::{deploy, eventually, wait_until};
 use holdfast_tests::harness::eventually_true;
+use holdfast_tests::scenarios::run_script;
 use serde_json::Value;
 
 use super::client_groups::SessionOptions;
@@ -475,6 +479,16 @@ fn data_of_earlier_releases_is_readable() {
     let archives: Vec<_> = paths.filter(|path| path.is_file()).collect();
     assert!(!archives.is_empty());
     archives.iter().for_each(|archive| check_archive(archive));
+}
+
+#[test]
+fn installations_of_earlier_releases_are_upgraded() {
+    run_script("HOLDFAST_PYTHON", "stored_data.py", "upgrade");
+}
+
+#[test]
+fn installations_of_earlier_releases_are_restored() {
+    run_script("HOLDFAST_PYTHON", "stored_data.py", "restore");
 }
 
 /// Rollback to the earlier release stays possible until an operator raises the feature level.
