@@ -57,6 +57,11 @@ pub fn to_cli_error(error: ServeError) -> CliError {
              nodes run, so that it rejoins (if it was removed: `holdfast cluster rejoin --config FILE`); \
              to bootstrap a new cluster, create an empty file with that name",
         ),
+        ServeError::SingleNodeDataLost { .. } => (
+            Exit::BadInput,
+            "put its data back, or restore it (`holdfast backup restore --this-node`); to create a new, empty cluster, \
+             delete that host file",
+        ),
         ServeError::MisplacedData { .. } => (
             Exit::BadInput,
             "move that data into the node's data directory and make the node's user its owner, or point \

@@ -265,8 +265,14 @@ fn no_command_touches_the_data_of_a_node_that_has_run() {
     assert!(!marker.exists());
     drop(node);
 
-    // The node refuses to start after an interrupted restore, and the restore can be repeated.
     fs::remove_dir_all(&data).unwrap();
+    expect(
+        &mut deployment.command(1, "node"),
+        65,
+        "shows that this node has had data",
+    );
+
+    // The node refuses to start after an interrupted restore, and the restore can be repeated.
     expect(&mut restore(), 0, "");
     fs::create_dir(&marker).unwrap();
     expect(&mut deployment.command(1, "node"), 74, "unfinished restore");

@@ -59,6 +59,22 @@ pub fn check(config: &NodeConfig) -> Result<Option<HostRecord>, ServeError> {
     }
 }
 
+/// Checks a host whose data directory is empty. An edge may start empty, because upstream has its devices.
+///
+/// # Errors
+/// `SingleNodeDataLost` if `record` shows that the host had the only copy of its cluster's data.
+pub fn check_single_node(config: &NodeConfig, record: Option<&HostRecord>) -> Result<(), ServeError> {
+    match (&config.node.host_file, record) {
+        (Some(file), Some(record)) if record.single_node && config.edge.is_none() => {
+            Err(ServeError::SingleNodeDataLost {
+                dir: config.node.data_dir.clone(),
+                file: file.clone(),
+            })
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Keeps the host file current from the moment when the cluster has formed, and reports a failure to write it.
 pub fn maintain(config: &NodeConfig, cluster: &Cluster) {
     let Some(file) = config.node.host_file.clone() else {
@@ -146,6 +162,7 @@ fn mount_point_of(path: &Path) -> Option<PathBuf> {
 mod tests {
     use std::collections::BTreeMap;
 
+    use super::super::join::resolve_identity;
     use super::*;
 
     const CONFIG: &str = r#"node = { id = 1, data_dir = "data" }
@@ -184,6 +201,19 @@ members = [{ id = 1, peer = "127.0.0.1:7400", mqtt = "127.0.0.1:1883", http = "1
         record.cluster = Some("other".into());
         write(&file, &record).expect("written");
         assert_eq!(check(&config).expect("the host is reused"), None);
+    }
+
+    #[actix_rt::test]
+    async fn single_node_starts_empty_only_without_its_host_file() {
+        let dir = tempfile::tempdir().expect("temp dir");
+        let (mut config, file, mut record) = host(dir.path());
+        config.listen.peer.set_port(0);
+        record.single_node = true;
+        write(&file, &record).expect("written");
+        let error = resolve_identity(&config).await.expect_err("its data is lost");
+        assert!(matches!(error, ServeError::SingleNodeDataLost { .. }), "{error}");
+        fs::remove_file(&file).expect("removed");
+        assert_eq!(resolve_identity(&config).await.expect("a new cluster").id, 1);
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Determines this node's identity: from the configuration, from the data directory, or by joining a cluster.
 //!
-//! An empty host with a host file waits to rejoin. Without one, a host that may not bootstrap listens briefly for the
-//! cluster, which calls it if it has had a node before.
+//! An empty host with a host file waits to rejoin, unless it was a single node. Any other host that may not bootstrap
+//! listens briefly for the cluster, which calls it if it has had a node before.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -54,15 +54,17 @@ pub async fn resolve_identity(config: &NodeConfig) -> Result<NodeBootstrapInfo, 
             fresh_uuid: None,
         });
     }
-    let record = host_file::check(config)?.filter(|record| !record.single_node && !bootstrap::holds_data(dir));
+    let record = host_file::check(config)?.filter(|_| !bootstrap::holds_data(dir));
+    let single_node_check = host_file::check_single_node(config, record.as_ref());
+    let record = record.filter(|record| !record.single_node);
     match config.node.id {
         Some(id) if config.cluster.join.is_empty() => {
             misplaced_data::check(config)?;
             if record.is_some() {
                 return start_as_lost(config, id, config.cluster.shards);
             }
-            match bootstrap::check(config) {
-                Err(error @ ServeError::AlreadyBootstrapped { .. }) => {
+            match bootstrap::check(config).and(single_node_check) {
+                Err(error @ (ServeError::AlreadyBootstrapped { .. } | ServeError::SingleNodeDataLost { .. })) => {
                     let called = tokio::time::timeout(CALL_WAIT, wait_for_call(config, None)).await;
                     return called.unwrap_or(Err(error));
                 }

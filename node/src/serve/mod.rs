@@ -78,6 +78,9 @@ pub enum ServeError {
     /// An initial member has no data although it has already bootstrapped its cluster.
     #[error("{} is empty, but this node has already bootstrapped its cluster: {} is gone", dir.display(), file.display())]
     AlreadyBootstrapped { dir: PathBuf, file: PathBuf },
+    /// The only node of a cluster has no data, although its host file shows that it had some.
+    #[error("{} is empty, but the host file {} shows that this node has had data", dir.display(), file.display())]
+    SingleNodeDataLost { dir: PathBuf, file: PathBuf },
     /// An initial member cannot remove its bootstrap file, so it would bootstrap again whenever its data is missing.
     #[error("the bootstrap file {} must be removed after the first start, but this node cannot remove it: {source}", file.display())]
     BootstrapFileNotRemovable { file: PathBuf, source: std::io::Error },
