@@ -67,8 +67,8 @@ pub struct UsageView {
     pub complete: bool,
     pub missing_shards: Vec<u16>,
     pub problems: Vec<String>,
-    /// Quotas that are at least 80 % used now, tenants that are counted from a current standby, and unknown device
-    /// counts.
+    /// Quotas that are at least 80 % used now, tenants that are counted from a current standby, unknown device
+    /// counts, and the gap of a restore.
     pub warnings: Vec<String>,
     /// The devices that these tenants have now.
     pub devices: u64,

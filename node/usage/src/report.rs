@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use actors::id::TenantId;
+use actors::restore::RestoreState;
 use actors::time::Timestamp;
 use actors::usage::HOUR_MS;
 use cluster::api::{FailoverUsage, PeriodUsage, UsageReport, USAGE_RETENTION_MS};
@@ -71,6 +72,9 @@ impl UsageQuery {
         if items.iter().any(|it| it.active_devices.is_none()) {
             warnings.push(NO_DEVICE_COUNT.to_owned());
         }
+        let restore = cluster.definitions().borrow().restore();
+        let (from, to) = (self.boundaries[0], self.boundaries[self.boundaries.len() - 1]);
+        warnings.extend(restore_warning(restore, (from, to), self.now));
         for tenant in &self.tenants {
             let periods = report.periods.range((tenant.id, 0)..=(tenant.id, u32::MAX));
             let name = &tenant.name;
@@ -91,7 +95,7 @@ impl UsageQuery {
             }
         }
         let stamps = cluster.tenants().borrow().stamps().clone();
-        let since_end = self.now.0.saturating_sub(self.boundaries[self.boundaries.len() - 1].0);
+        let since_end = self.now.0.saturating_sub(to.0);
         for tenant in self.tenants.iter().filter(|it| !stamps.phase(it.id).accepts_writes()) {
             let name = &tenant.name;
             match standby_lag(tenant.id).filter(|lag| is_current(*lag, Duration::from_millis(since_end))) {
@@ -146,6 +150,16 @@ impl UsageQuery {
     }
 }
 
+/// Not a problem, because nothing is lost if the original cluster had stopped at the restore point, as for resharding.
+fn restore_warning(restore: RestoreState, period: (Timestamp, Timestamp), now: Timestamp) -> Option<String> {
+    let point = restore.restored_to.filter(|_| restore.overlaps_outage(period, now))?;
+    Some(format!(
+        "the cluster was restored from a backup; any usage between {} and {} is missing",
+        rfc3339::text(point),
+        rfc3339::text(restore.outage_end(now))
+    ))
+}
+
 /// Whether a standby has the counts of a period. `since_end` is zero for one that is still growing.
 fn is_current(lag: Duration, since_end: Duration) -> bool {
     lag <= if since_end.is_zero() {
@@ -180,6 +194,24 @@ fn row(tenant: &str, period: &[String], usage: &PeriodUsage) -> UsageRow {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_period_that_overlaps_the_gap_of_a_restore_has_a_warning() {
+        let restored = RestoreState {
+            started_at: Some(Timestamp(30)),
+            ..RestoreState::paused(Timestamp(20))
+        };
+        for (restore, from, to, expected) in [
+            (restored, 10, 40, true),
+            (restored, 25, 26, true),
+            (restored, 10, 20, false),
+            (restored, 30, 40, false),
+            (RestoreState::default(), 0, 40, false),
+        ] {
+            let warning = restore_warning(restore, (Timestamp(from), Timestamp(to)), Timestamp(50));
+            assert_eq!(warning.is_some(), expected, "{from} to {to}");
+        }
+    }
 
     #[test]
     fn a_standby_is_complete_only_if_it_is_current_or_past_the_period() {
