@@ -192,6 +192,7 @@ pub struct EdgeUplink {
     parking: watch::Sender<parking::ParkedIndex>,
     /// Until then, upstream is taken to know no offers.
     fallback_until: Mutex<Option<Instant>>,
+    substitute_streams: Mutex<flat_streams::SubstituteStreams>,
 }
 
 impl EdgeUplink {
@@ -224,6 +225,7 @@ impl EdgeUplink {
             lost_alarms: Mutex::default(),
             parking: watch::Sender::default(),
             fallback_until: Mutex::default(),
+            substitute_streams: Mutex::default(),
         });
         uplink.set_site_limits(site);
         let running = uplink.clone();

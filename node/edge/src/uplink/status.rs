@@ -102,6 +102,7 @@ impl EdgeUplink {
         );
         problems.extend(self.low_disk_problem());
         problems.extend(self.lost_alarms_problem());
+        problems.extend(lock(&self.substitute_streams).problem(Instant::now()));
         problems.extend(lock(&self.problems).values().filter(|_| connection.is_up()).cloned());
         let diagnostics = lock(&self.diagnostics).clone();
         problems.extend(diagnostics.problems);

@@ -9,6 +9,7 @@ use cluster::api::{OutboxChange, OutboxHeads};
 use tokio::sync::watch;
 use tokio::time::{sleep, sleep_until, Instant};
 
+use super::flat_streams::with_flat_streams;
 use super::parking::ParkedIndex;
 use super::{EdgeUplink, RETRY_PAUSE};
 use crate::protocol::{EdgeError, EdgeRequest, Offer, OfferResponse, RecordLane, UploadResponse, UploadRow};
@@ -191,14 +192,22 @@ impl EdgeUplink {
                 Err(EdgeError::Invalid(reason)) if may_fall_back && reason.contains("of the edge protocol") => {
                     *lock(&self.fallback_until) = Some(Instant::now() + FALLBACK_DURATION);
                 }
-                result => return result,
+                Ok(response) => {
+                    lock(&self.substitute_streams).clear();
+                    return Ok(response);
+                }
+                Err(error) => return Err(error),
             }
         }
+        let mut renamed = None;
         let request = EdgeRequest::Upload {
             era,
-            rows: rows.iter().map(super::flat_streams::with_flat_streams).collect(),
+            rows: rows.iter().map(|row| with_flat_streams(row, &mut renamed)).collect(),
         };
         let response: UploadResponse = self.request(request).await?;
+        if let Some(stream) = renamed {
+            lock(&self.substitute_streams).note(&stream, Instant::now());
+        }
         Ok(OfferResponse {
             rows: response.rows,
             invalid: response.rejected,
