@@ -102,6 +102,16 @@ def listeners(cluster: Stamp, _: Stamp) -> None:
     eventually("an idle tenant has downtime", lambda: show(cluster, "ingest")["downtime_secs"])
     idle = show(cluster, "ingest")
     assert idle["bad"] <= 1 + idle["downtime_secs"] / 5, idle
+
+    # Silent clients occupy the slots for rejections, so that the others are closed unread. Only `small` has used mqtt.
+    host, port = cluster.file()["nodes"][0]["mqtt"].rsplit(":", 1)
+    silent: list[socket.socket] = []
+    while cluster.metric("holdfast_slo_unattributed_refusals_total") < 100:
+        assert len(silent) < 900, "no connection is closed unread"
+        silent += [socket.create_connection((host, int(port)), 30) for _ in range(50)]
+    eventually("the unread connections count", lambda: show(cluster, "ingest", "small")["bad"] >= 100)
+    for stream in silent:
+        stream.close()
     held.close()
 
 

@@ -49,9 +49,9 @@ impl Cluster {
         }
     }
 
-    /// Counts a client that this node has turned away through no fault of its own. Without `tenant`, it can be
-    /// attributed only if the cluster has a single tenant.
-    pub fn count_turned_away(&self, tenant: Option<TenantId>, peer: SocketAddr) {
+    /// Counts a client that this node has turned away through no fault of its own. Without `tenant`, it is
+    /// divided among the tenants that use `listener`, a key of `[listen]`.
+    pub fn count_turned_away(&self, tenant: Option<TenantId>, listener: &str, peer: SocketAddr) {
         if !self.has_ingest_slo() || tenant.is_none() && is_probe_source(peer) {
             return;
         }
@@ -62,6 +62,7 @@ impl Cluster {
         };
         let is_identified = tenant.is_some();
         let Some(tenant) = tenant.or_else(only_tenant) else {
+            self.meters().unidentified_refusals.note(listener);
             return metrics::counter!("holdfast_slo_unattributed_refusals_total").increment(1);
         };
         // A standby's counts would be added at once when it becomes active.
@@ -78,14 +79,11 @@ impl Cluster {
     /// Counts clients that a listener has failed before they could name a tenant. They are divided among the tenants
     /// as its earlier clients were.
     pub fn count_failed_handshakes(&self, listener: &str, failures: u64) {
-        let meters = self.meters().all();
-        let clients: u64 = meters.iter().map(|(_, it)| it.slis.listeners.clients(listener)).sum();
-        if clients == 0 {
+        let Some(shares) = self.meters().take_shares(listener, failures) else {
             return metrics::counter!("holdfast_slo_unattributed_refusals_total").increment(failures);
-        }
-        for (tenant, meter) in meters {
-            if self.freshness().writes.is_open(tenant) {
-                let share = meter.slis.listeners.take_share(listener, failures, clients);
+        };
+        for (tenant, share) in shares {
+            if let (Some(meter), true) = (self.meters().existing(tenant), self.freshness().writes.is_open(tenant)) {
                 meter.slis.record(SloIndicator::Ingest, None, share);
             }
         }

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use actors::id::TenantId;
 
 use super::{QuotaKind, TenantUsage};
-use crate::slo::{ProbeState, SliCounters};
+use crate::slo::{ProbeState, SliCounters, SloIndicator, UnidentifiedRefusals};
 
 /// Allowed burst, as time at the permitted rate.
 const BURST: Duration = Duration::from_millis(500);
@@ -191,6 +191,7 @@ pub struct Meters {
     /// Identifies this process, whose counts began at zero.
     pub boot: u64,
     pub probes: ProbeState,
+    pub unidentified_refusals: UnidentifiedRefusals,
     start: Instant,
     by_tenant: RwLock<BTreeMap<TenantId, Arc<Meter>>>,
 }
@@ -200,6 +201,7 @@ impl Meters {
         Self {
             boot,
             probes: ProbeState::default(),
+            unidentified_refusals: UnidentifiedRefusals::default(),
             start,
             by_tenant: RwLock::default(),
         }
@@ -230,6 +232,32 @@ impl Meters {
     /// See [`SliCounters::note_disruption`].
     pub fn note_disruption(&self, age: Duration) {
         self.all().iter().for_each(|(_, meter)| meter.slis.note_disruption(age));
+    }
+
+    /// Divides `failures` among the tenants as the earlier clients of `listener` were, and omits empty shares. `None`
+    /// if no tenant has used the listener.
+    pub fn take_shares(&self, listener: &str, failures: u64) -> Option<BTreeMap<TenantId, u64>> {
+        let meters = self.all();
+        let clients: u64 = meters.iter().map(|(_, it)| it.slis.listeners.clients(listener)).sum();
+        if clients == 0 {
+            return None;
+        }
+        let shares = meters
+            .iter()
+            .map(|(tenant, it)| (*tenant, it.slis.listeners.take_share(listener, failures, clients)));
+        Some(shares.filter(|(_, share)| *share > 0).collect())
+    }
+
+    /// Counts [`Self::unidentified_refusals`] for the ingest SLOs of the tenants that are active on this stamp.
+    pub fn count_unidentified_refusals(&self, is_active: impl Fn(TenantId) -> bool) {
+        for (listener, refusals) in self.unidentified_refusals.take() {
+            for (tenant, share) in self.take_shares(listener, refusals).unwrap_or_default() {
+                if let Some(meter) = self.existing(tenant).filter(|_| is_active(tenant)) {
+                    meter.slis.record(SloIndicator::Ingest, None, share);
+                    meter.slis.note_disruption(Duration::ZERO);
+                }
+            }
+        }
     }
 
     pub fn uptime(&self) -> Duration {
@@ -266,6 +294,20 @@ mod tests {
             now += every;
         }
         sent
+    }
+
+    #[test]
+    fn unidentified_refusals_are_divided_once_by_the_use_of_their_listener() {
+        let meters = Meters::new(Instant::now(), 1);
+        for (tenant, listener) in [(1, "mqtt"), (1, "mqtt"), (1, "mqtt"), (2, "mqtt"), (3, "amqp")] {
+            meters.get(TenantId(tenant), |_| {}).slis.listeners.note(listener);
+        }
+        (0..8).for_each(|_| meters.unidentified_refusals.note("mqtt"));
+        assert_eq!(meters.unidentified_refusals.take(), [("mqtt", 8)]);
+        assert!(meters.unidentified_refusals.take().is_empty());
+        let expected = BTreeMap::from([(TenantId(1), 6), (TenantId(2), 2)]);
+        assert_eq!(meters.take_shares("mqtt", 8), Some(expected));
+        assert_eq!(meters.take_shares("wss", 8), None);
     }
 
     /// A sender at ten times the limit gets the rate plus one burst.

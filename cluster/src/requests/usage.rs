@@ -198,6 +198,8 @@ impl NodeRequest for SampleSlis {
     type Response = NodeSliSample;
 
     async fn handle(self, service: &RequestService) -> Result<NodeSliSample, CallError> {
+        let is_active = |tenant: TenantId| service.freshness.writes.is_open(tenant);
+        service.meters.count_unidentified_refusals(is_active);
         let meters = service.meters.all().into_iter();
         let groups = service.router.groups().into_iter();
         let has_quorum = |group: &crate::raft::group::RaftGroup| {

@@ -54,6 +54,29 @@ impl ListenerUse {
     }
 }
 
+/// The clients that each listener has turned away without learning their tenant, and that no SLO has counted yet.
+/// Dividing each of them at once would visit every tenant for each connection of a storm.
+#[derive(Debug, Default)]
+pub struct UnidentifiedRefusals([AtomicU64; LISTENERS.len()]);
+
+impl UnidentifiedRefusals {
+    pub fn note(&self, listener: &str) {
+        if let Some(at) = position(listener) {
+            self.0[at].fetch_add(1, Relaxed);
+        }
+    }
+
+    /// Returns and resets the count of each listener that has any.
+    pub fn take(&self) -> Vec<(&'static str, u64)> {
+        let counts = self.0.iter().map(|count| count.swap(0, Relaxed));
+        LISTENERS
+            .into_iter()
+            .zip(counts)
+            .filter(|(_, count)| *count > 0)
+            .collect()
+    }
+}
+
 fn position(listener: &str) -> Option<usize> {
     LISTENERS.iter().position(|it| *it == listener)
 }

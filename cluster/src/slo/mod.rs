@@ -15,7 +15,7 @@ pub use backlog::{DeviceBacklog, BACKLOG_PAUSE_MAX, BACKLOG_TIME_MAX};
 pub use counters::{Disruption, EventCounts, RecoveryCounts, SliCounters, SliSample, TenantGauges, RECOVERY_PERIOD};
 pub use definition::{BudgetingMethod, Objective, SloIndicator, SloKeyError};
 pub use freeze::LastFreeze;
-pub use listener_use::{ListenerSet, ListenerUse};
+pub use listener_use::{ListenerSet, ListenerUse, UnidentifiedRefusals};
 pub use measurements::{slo_of_history, EarlierMeasurement};
 pub use probes::{add_probe_source, is_probe_source, ProbeState, ProbeSubject, PROBE_DEVICE};
 pub use status::{BurnLevel, BurnRule, SloStatus};

@@ -16,7 +16,8 @@ pub struct ProbeRequest;
 /// `tenant` is called only if the request counts.
 pub fn count_turned_away(request: &ServiceRequest, tenant: impl FnOnce() -> Option<TenantId>) {
     if let Some(((cluster, _), peer)) = telemetry_target(request).zip(request.peer_addr()) {
-        cluster.count_turned_away(tenant(), peer);
+        let is_tls = request.conn_data::<crate::worker::Encrypted>().is_some_and(|it| it.0);
+        cluster.count_turned_away(tenant(), if is_tls { "https" } else { "http" }, peer);
     }
 }
 

@@ -47,7 +47,12 @@ impl Handoff {
     }
 
     /// Admits a connection, or provides for its rejection. `None` if it must be closed unread.
-    fn admit(&self, peer: ClientAddress, needs_handshake: bool) -> Option<Result<ConnectionGuard, RejectionSlot>> {
+    fn admit(
+        &self,
+        listener: &str,
+        peer: ClientAddress,
+        needs_handshake: bool,
+    ) -> Option<Result<ConnectionGuard, RejectionSlot>> {
         let shared = &self.shared;
         let rejection = if shared.stopping().is_some() {
             metrics::rejected_from(peer.socket(), "stopping");
@@ -59,7 +64,7 @@ impl Handoff {
             metrics::rejected_from(peer.socket(), "too_many_connections");
             ConnectRejection::Busy
         };
-        RejectionSlot::acquire(shared, rejection, peer.socket(), needs_handshake).map(Err)
+        RejectionSlot::acquire(shared, rejection, (listener, peer.socket()), needs_handshake).map(Err)
     }
 
     /// Runs the future on the next arbiter.
@@ -76,7 +81,8 @@ impl Handoff {
 
 impl WebSocketAcceptor for Handoff {
     fn take(&self, stream: TlsStream, peer: ClientAddress, head: Vec<u8>) {
-        match self.admit(peer, true) {
+        // Unlike `https`, the clients of `wss` do not include HTTP requests.
+        match self.admit("wss", peer, true) {
             Some(Ok(guard)) => self.spawn(move || serve(guard, stream, peer, head)),
             Some(Err(slot)) => self.spawn(move || async move {
                 if let Some(transport) = adopt(stream) {
@@ -91,8 +97,9 @@ impl WebSocketAcceptor for Handoff {
 impl PipeAcceptor for Handoff {
     fn take(&self, pipe: Pipe) {
         let peer = pipe.peer;
+        let listener = if pipe.is_encrypted { "amqps" } else { "amqp" };
         let stream = move || ClientStream::Bare(ClientTransport::Pipe(Box::new(pipe)));
-        match self.admit(peer, false) {
+        match self.admit(listener, peer, false) {
             Some(Ok(guard)) => self.spawn(move || serve_mqtt(guard, stream(), peer)),
             Some(Err(slot)) => self.spawn(move || slot.reject(stream(), peer)),
             None => {}

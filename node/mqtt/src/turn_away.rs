@@ -28,7 +28,7 @@ impl RejectionSlot {
     pub(super) fn acquire(
         shared: &Arc<GatewayContext>,
         rejection: ConnectRejection,
-        peer: SocketAddr,
+        (listener, peer): (&str, SocketAddr),
         needs_handshake: bool,
     ) -> Option<Self> {
         if !cluster::slo::is_probe_source(peer) {
@@ -39,7 +39,7 @@ impl RejectionSlot {
             record_unserved_connect(shared, cluster::audit::CLUSTER, reason);
         }
         if (needs_handshake && shared.devices.ingest_slos().is_none()) || !shared.rejecting.try_acquire(1) {
-            count(shared, None, peer);
+            count_unread(shared, listener, peer);
             return None;
         }
         Some(Self {
@@ -75,9 +75,14 @@ impl Drop for RejectionSlot {
     }
 }
 
-pub(super) fn count(shared: &GatewayContext, tenant: Option<TenantId>, peer: SocketAddr) {
+/// Counts a connection that is closed before it names a tenant.
+pub(super) fn count_unread(shared: &GatewayContext, listener: &str, peer: SocketAddr) {
+    count(shared, None, listener, peer);
+}
+
+fn count(shared: &GatewayContext, tenant: Option<TenantId>, listener: &str, peer: SocketAddr) {
     if let Some(cluster) = shared.devices.ingest_slos() {
-        cluster.count_turned_away(tenant, peer);
+        cluster.count_turned_away(tenant, listener, peer);
     }
 }
 
@@ -104,7 +109,7 @@ pub(super) fn count_device(
     };
     let tenants = shared.devices.tenants().borrow().clone();
     if let Ok(identity) = shared.authenticator.identify(&claim, &tenants) {
-        count(shared, Some(identity.tenant), peer.socket());
+        count(shared, Some(identity.tenant), stream.listeners()[0], peer.socket());
         shared.refused.insert(DeviceKey::new(identity.tenant, identity.device));
     }
 }

@@ -78,7 +78,7 @@ impl MqttAcceptor {
                     if self.shared.pacer.storm_age() > ABANDONED_AFTER && is_abandoned(&stream).await =>
                 {
                     metrics::rejected_from(peer, "closed_before_connect");
-                    turn_away::count(&self.shared, None, peer);
+                    turn_away::count_unread(&self.shared, self.transport.listener(), peer);
                 }
                 Ok((stream, peer)) => {
                     self.shared.pacer.connect_turn().await;
@@ -117,7 +117,8 @@ impl MqttAcceptor {
             metrics::rejected_from(peer, "too_many_connections");
             report(|| ClientRejection::connection("too_many_connections").over(self.transport.listener(), peer));
             let needs_handshake = self.transport.tls.is_some() || self.transport.websocket;
-            match RejectionSlot::acquire(&self.shared, ConnectRejection::Busy, peer, needs_handshake) {
+            let from = (self.transport.listener(), peer);
+            match RejectionSlot::acquire(&self.shared, ConnectRejection::Busy, from, needs_handshake) {
                 Some(slot) => Err(slot),
                 None => return,
             }

@@ -317,7 +317,7 @@ metrics_table! {
     SLO_EVALUATED Gauge "holdfast_slo_evaluated_timestamp_seconds" ["tenant", "slo"] "seconds"
         "Unix time of the SLO's last evaluation.";
     SLO_UNATTRIBUTED_REFUSALS Counter "holdfast_slo_unattributed_refusals_total" [] "connections"
-        "Clients that this node turned away without learning their tenant. They count for no SLO.";
+        "Clients that this node turned away without learning their tenant. SLOs count them by estimate.";
     LISTENER_UP Gauge "holdfast_listener_up" ["listener"] "0 or 1"
         "Whether the latest probe could connect and publish through the listener. NaN without an `ingest` SLO.";
     DECODE_ERRORS Counter "holdfast_decode_errors_total" ["tenant", "format"] "messages"
