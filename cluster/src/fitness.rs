@@ -65,6 +65,7 @@ pub enum UnhealthyReason {
     Replication,
     TaskFailed,
     HostFile,
+    DeviceQuarantined,
 }
 
 /// The description and consequences of a reason.
@@ -78,7 +79,7 @@ struct ReasonInfo {
 }
 
 impl UnhealthyReason {
-    pub const ALL: [Self; 35] = [
+    pub const ALL: [Self; 36] = [
         Self::Quarantined,
         Self::Removed,
         Self::EmptyDisk,
@@ -114,6 +115,7 @@ impl UnhealthyReason {
         Self::Replication,
         Self::TaskFailed,
         Self::HostFile,
+        Self::DeviceQuarantined,
     ];
 
     fn info(self) -> ReasonInfo {
@@ -150,6 +152,7 @@ impl UnhealthyReason {
                 true,
                 Welcome,
             ),
+            Self::DeviceQuarantined => ("device_quarantined", "devices are quarantined", true, Welcome),
             Self::ArchiveDamaged => ("archive_damaged", "archive files are missing or damaged", true, Welcome),
             Self::ArchiveFailing => (
                 "archive_failing",

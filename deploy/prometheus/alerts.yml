@@ -26,7 +26,7 @@ groups:
 
       - alert: HoldfastNodeUnfit
         # Excludes reasons that have their own alert or that an operator requested.
-        expr: holdfast_node_unfit{reason!~"draining|stopping|catching_up|rejoining|leaderless|quarantined|certificate|certificate_file|host_file|peer_certificate|link|archive|archive_damaged|archive_failing|erasure_stuck|replication"} == 1
+        expr: holdfast_node_unfit{reason!~"draining|stopping|catching_up|rejoining|leaderless|quarantined|device_quarantined|certificate|certificate_file|host_file|peer_certificate|link|archive|archive_damaged|archive_failing|erasure_stuck|replication"} == 1
         for: 1m
         labels: { severity: page }
         annotations:
@@ -319,7 +319,10 @@ groups:
           runbook: docs/operations.md#holdfastpanic
 
       - alert: HoldfastDeviceQuarantined
-        expr: increase(holdfast_devices_quarantined_total[10m]) > 0
+        # The counter reacts at once, and also exists in earlier versions.
+        expr: >-
+          max without (reason) (holdfast_node_unfit{reason="device_quarantined"}) == 1
+          or increase(holdfast_devices_quarantined_total[10m]) > 0
         for: 0s
         labels: { severity: page }
         annotations:

@@ -384,6 +384,28 @@ tests:
               summary: a quarantined a device
               runbook: docs/operations.md#holdfastdevicequarantined
 
+  - name: a quarantined device alerts for as long as it is quarantined
+    interval: 1m
+    input_series:
+      - series: 'holdfast_devices_quarantined_total{job="holdfast", instance="a"}'
+        values: '0 1x70'
+      - series: 'holdfast_node_unfit{job="holdfast", instance="a", reason="device_quarantined"}'
+        values: '0 1x60 0x10'
+    alert_rule_test:
+      - eval_time: 1h
+        alertname: HoldfastDeviceQuarantined
+        exp_alerts:
+          - exp_labels: { severity: page, job: holdfast, instance: a }
+            exp_annotations:
+              summary: a quarantined a device
+              runbook: docs/operations.md#holdfastdevicequarantined
+      - eval_time: 1h
+        alertname: HoldfastNodeUnfit
+        exp_alerts: []
+      - eval_time: 65m
+        alertname: HoldfastDeviceQuarantined
+        exp_alerts: []
+
   - name: moved replicas and removed nodes do not alert
     interval: 15s
     input_series:

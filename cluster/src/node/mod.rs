@@ -25,6 +25,7 @@ pub mod peers;
 #[cfg(feature = "planted")]
 mod planted;
 pub mod policy_installer;
+mod quarantine_monitor;
 mod reachability;
 pub mod rebalancer;
 pub mod rebuild;

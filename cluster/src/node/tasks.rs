@@ -20,6 +20,7 @@ use super::levels::FeatureLevelTask;
 use super::log_retention::LogRetention;
 use super::peers::PeerRegistry;
 use super::policy_installer::PolicyInstaller;
+use super::quarantine_monitor::QuarantineMonitor;
 use super::reachability::ReachabilityMonitor;
 use super::rebalancer::Rebalancer;
 use super::rejoin::HostMonitor;
@@ -143,6 +144,8 @@ pub fn core_tasks(context: &TaskContext<'_>, installer: Arc<PolicyInstaller>) ->
         level: context.replicas.env.level.clone(),
     });
     tasks.push(supervised!("size_retention", size_retention));
+    let quarantine_monitor = Arc::new(QuarantineMonitor { peers: peers.clone() });
+    tasks.push(supervised!("quarantine_monitor", quarantine_monitor));
     if let Some(admission) = &context.env.config.edge {
         let space = Arc::new(EdgeSpaceTask {
             admission: admission.clone(),

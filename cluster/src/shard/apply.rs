@@ -61,6 +61,8 @@ pub struct ShardApply {
     tables: ShardTables,
     /// See [`GroupShared::tombstones_written`].
     tombstones_written: u64,
+    /// See [`GroupShared::devices_quarantined`].
+    devices_quarantined: u64,
     index: Arc<SkipIndex>,
     shard: ShardId,
     role_changes: Arc<AtomicU64>,
@@ -80,6 +82,7 @@ impl ShardApply {
             store: shared.store.clone(),
             tables: ShardTables::load(&shared.store, shared.space(), shared.published().outbox.clone())?,
             tombstones_written: 0,
+            devices_quarantined: 0,
             index: shared.published().index.clone(),
             shard: shared.shard,
             role_changes: shared.published().role_changes.clone(),
@@ -176,6 +179,7 @@ impl ShardApply {
                 (outcome, outcome != ItemOutcome::Mismatch)
             },
         )?;
+        self.devices_quarantined += u64::from(outcome == ItemOutcome::Quarantined);
         if let Some(device) = active {
             self.count_active(&device, rows)?;
         }

@@ -27,6 +27,7 @@ pub mod outbox;
 pub mod packs;
 pub mod presence;
 pub mod proposal_scheduler;
+pub mod quarantine;
 pub mod reads;
 pub mod renumbering;
 pub mod replication;

@@ -432,6 +432,11 @@ impl HealthIssueList {
         if let Some(advice) = data_advice {
             return self.serious(format!("node {node}: {says}{detail}"), advice);
         }
+        // Not serious: no command ends a quarantine, so it would block every upgrade.
+        if unfit.reason == "device_quarantined" {
+            let advice = "they reject all requests; see HoldfastDeviceQuarantined in docs/operations";
+            return self.warning(format!("node {node}: {says}{detail}"), advice);
+        }
         let impact = match (unfit.may_lead, unfit.devices.as_str()) {
             _ if unfit.reason == "disk_stalled" => {
                 "it is not ready, and a shard stops if the disks of most of its replicas stall"

@@ -129,6 +129,11 @@ impl GroupShared {
         self.query(|shard| shard.tombstones_written)
     }
 
+    /// How many devices this replica has quarantined in this process.
+    pub fn devices_quarantined(&self) -> u64 {
+        self.query(|shard| shard.devices_quarantined)
+    }
+
     /// A job's execution counts in this group.
     pub fn job_counts(&self, tenant: TenantId, job: JobId) -> ExecutionCounts {
         self.query(|shard| shard.job_counts(tenant, job))

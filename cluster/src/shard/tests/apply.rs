@@ -18,7 +18,7 @@ use crate::raft::machine::{GroupMachine, GroupShared};
 use crate::raft::types::RaftEntry;
 use crate::shard::apply::ShardApply;
 use crate::shard::batch::ShardBatchItem;
-use crate::shard::{job_executions, packs};
+use crate::shard::{job_executions, packs, quarantine};
 use crate::storage::memory::MemoryState;
 use crate::testing::fleet::{device, payload, telemetry, TestFleet};
 use crate::testing::replicas::{propose, TestReplica, TestReplicaSet};
@@ -261,5 +261,11 @@ fn invalid_event_quarantines_device_on_every_replica() {
         assert_eq!(load(&bad).telemetry.last_seq, 0);
         assert!(!load(&good).quarantined);
         assert_eq!(load(&good).telemetry.last_seq, 1, "the shard keeps applying");
+        let page = quarantine::page(&*shared.store.view(), shared.space(), None).unwrap();
+        assert_eq!(
+            page.devices,
+            std::slice::from_ref(&bad),
+            "a restarted node finds the device"
+        );
     });
 }
