@@ -121,7 +121,8 @@ class Deployment:
 
     def roll(self, values: str, count: int) -> None:
         old = list(self.pods.values())
-        run(*UPGRADE, "--set", values)
+        notes = run(*UPGRADE, "--set", values)
+        assert ("counts as a zone" in notes) == (count > 3), notes
         helm_addons.issue_certificates(self.api)
         self.await_pods(count, old, ready_min=len(old) - 1)
         self.verify_messages()

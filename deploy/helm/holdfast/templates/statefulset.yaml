@@ -107,6 +107,10 @@ spec:
               export HOLDFAST_NODE_ID=$((${POD_NAME##*-} + 1))
               # Without the zone label (docs/operate/kubernetes.md), each pod is a separate zone.
               export HOLDFAST_NODE_ZONE=${POD_ZONE:-zone-$HOLDFAST_NODE_ID}
+              if [ -z "$POD_ZONE" ] && [ "$HOLDFAST_NODE_ID" -gt 3 ]; then
+                echo '{"level":"WARN","message":"this pod lacks the label topology.kubernetes.io/zone and counts as a' \
+                  'zone of its own, so one real zone may hold the majority of a shard (docs/reference/kubernetes.md)"}' >&2
+              fi
               export HOLDFAST_CLUSTER_ADVERTISED_HOST=$POD_NAME.{{ $name }}-peers
               # Once the ConfigMap has this key, pods with empty volumes never create a new cluster.
               export HOLDFAST_REJOIN_HOST_FILE=/etc/holdfast/formed
