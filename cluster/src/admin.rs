@@ -12,6 +12,7 @@ mod images;
 mod jobs;
 mod nodes;
 mod policies;
+mod removal_forecast;
 mod tenants;
 mod test_runs;
 mod tokens;
@@ -40,6 +41,7 @@ pub use nodes::{
     lacks_majority, NodeAdmitted, NodeJoinRequest, NodeRemovalStarted, RebalanceReplicas, RebalanceStarted, RemoveNode,
 };
 pub use policies::{ReadPolicy, StoredPolicy};
+pub use removal_forecast::RemovalForecast;
 pub use test_runs::{test_run_detail, TestLeaseAges, TestLeaseRequest};
 pub use tokens::{
     AddApiToken, AddFirstApiToken, ApiTokenAdded, CreateToken, RevokeApiToken, RevokeToken, TokenCreated, TokenRevoked,

@@ -40,7 +40,13 @@ pub fn remove_readd(site: &TargetCluster, node: u64) -> InjectionOutcome {
         let added = site.command(&["cluster", "add"])?;
         Ok(format!("{}; {}", first_line(&removed), first_line(&added)))
     };
-    to_outcome(replace())
+    match replace() {
+        // A drill must not force the removal, which would delete the cluster's history.
+        Err(error) if error.to_string().contains("accept the loss with") => InjectionOutcome::Skipped(
+            "without the node, retention.telemetry_bytes would delete stored telemetry".into(),
+        ),
+        result => to_outcome(result),
+    }
 }
 
 pub fn replace(site: &TargetCluster, node: u64) -> InjectionOutcome {

@@ -116,6 +116,8 @@ pub struct GetProgressReport;
 pub struct NodeProgressReport {
     pub groups: BTreeMap<ShardId, ShardProgress>,
     pub majority_round_trip: Option<Duration>,
+    /// The telemetry payload of each replica that retention by size has counted.
+    pub telemetry_bytes: BTreeMap<ShardId, u64>,
 }
 
 impl NodeRequest for GetProgressReport {
@@ -123,7 +125,13 @@ impl NodeRequest for GetProgressReport {
 
     async fn handle(self, service: &RequestService) -> Result<NodeProgressReport, CallError> {
         let groups = service.groups().into_iter();
+        let handles = service.router.handles();
+        let counted = handles.iter().filter_map(|handle| {
+            let bytes = handle.group.shared.published().telemetry_sizes.payload_bytes()?;
+            Some((handle.group.shard, bytes))
+        });
         Ok(NodeProgressReport {
+            telemetry_bytes: counted.collect(),
             groups: groups
                 .filter_map(|group| Some((group.shard, group.progress()?)))
                 .collect(),

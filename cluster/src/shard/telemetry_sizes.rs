@@ -27,6 +27,8 @@ const STALE_DEVICES_MAX: usize = 256;
 pub struct TelemetrySizes {
     stale: Mutex<Option<StaleSizes>>,
     counted: Mutex<Option<(KeySpace, BTreeMap<DeviceKey, DeviceSizes>)>>,
+    /// The sum of `counted`, which is locked for the duration of a count.
+    payload_bytes: Mutex<Option<u64>>,
 }
 
 enum StaleSizes {
@@ -35,6 +37,11 @@ enum StaleSizes {
 }
 
 impl TelemetrySizes {
+    /// `None` before the first count.
+    pub fn payload_bytes(&self) -> Option<u64> {
+        *self.payload_bytes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Call while applying a change of packs that the telemetry heads do not show.
     pub(super) fn invalidate(&self) {
         *self.stale() = Some(StaleSizes::All);
@@ -109,7 +116,8 @@ impl MeasuredReplica {
             devices.insert(key, device);
             Ok(())
         })?;
-        let payload_bytes = devices.values().map(DeviceSizes::bytes).sum();
+        let payload_bytes: u64 = devices.values().map(DeviceSizes::bytes).sum();
+        *sizes.payload_bytes.lock().unwrap_or_else(PoisonError::into_inner) = Some(payload_bytes);
         *counted = Some((space, devices));
         Ok(Self {
             space,

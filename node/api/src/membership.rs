@@ -41,6 +41,9 @@ pub struct RemoveBody {
     /// The node is permanently down; its replicas are rebuilt from the other nodes.
     #[serde(default)]
     pub dead: bool,
+    /// Remove the node even if the other nodes must then delete telemetry to meet `retention.telemetry_bytes`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub force: bool,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
@@ -62,6 +65,9 @@ pub struct RemovingView {
     pub node: u64,
     /// `leaving`; the node is no longer listed once it has left.
     pub state: String,
+    /// How the removal affects retention by size.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]

@@ -6,7 +6,8 @@ use actix_web::{web, HttpMessage as _, HttpResponse};
 use actors::id::NodeId;
 use cluster::admin::{
     AdminRejection, AdminRejectionKind, AdminRequest, AnyAdminRequest, AnyAdminResponse, CreateToken, NodeJoinRequest,
-    NodeRemovalStarted, RebalanceReplicas, RebalanceStarted, RemoveNode, ReplaceNode, RevokeToken, TokenCreated,
+    NodeRemovalStarted, RebalanceReplicas, RebalanceStarted, RemovalForecast, RemoveNode, ReplaceNode, RevokeToken,
+    TokenCreated,
 };
 use node_api::membership::{
     AdmittedView, JoinNodeBody, JoinTokenBody, JoinTokenList, JoinTokenView, PeerView, RebalanceBody, RebalancingView,
@@ -55,18 +56,34 @@ pub async fn add(context: HttpRequestContext, body: HttpRequestBody) -> Result<H
 #[utoipa::path(post, path = "/api/v1/cluster/nodes/{id}/remove", tag = "cluster", operation_id = "removeNode",
     params(("id" = u64, Path, description = "Node id")), request_body(content = RemoveBody, description = "May be empty"),
     responses((status = 202, description = "The node's replicas are being moved to other nodes. Idempotent", body = RemovingView),
-        (status = 409, description = "Too few nodes would remain, or `dead` does not match whether the node is down")))]
+        (status = 409, description = "Too few nodes would remain, `dead` does not match whether the node is down, or telemetry would be deleted and `force` is not set")))]
 pub async fn remove(
     context: HttpRequestContext,
     id: web::Path<String>,
     body: HttpRequestBody,
 ) -> Result<HttpResponse, HttpProblem> {
-    let RemoveBody { dead } = optional(&body)?;
+    let RemoveBody { dead, force } = optional(&body)?;
     let node = parse_node(&id)?;
+    let forecast = match context.data_services() {
+        Ok(services) => services.cluster.forecast_removal(node).await,
+        Err(_) => None,
+    };
+    let warnings = match forecast {
+        Some(RemovalForecast::Deletes(effect)) if !force => {
+            let detail = format!(
+                "node {node} was not removed: {effect}. Raise the limit or add a node first, or accept the loss with \
+                 --force of `holdfast cluster remove` (`force` in the API)"
+            );
+            return Err(HttpProblem::new(ProblemKind::ClusterConflict, detail));
+        }
+        Some(RemovalForecast::Deletes(warning) | RemovalForecast::Warning(warning)) => vec![warning],
+        None => Vec::new(),
+    };
     let NodeRemovalStarted { node } = admin(&context, RemoveNode { node, dead }).await?;
     Ok(HttpResponse::Accepted().json(RemovingView {
         node,
         state: "leaving".to_owned(),
+        warnings,
     }))
 }
 

@@ -4,9 +4,9 @@
 use actors::id::host_of;
 use node_api::client::ApiClient;
 use node_api::cluster::ClusterView;
-use node_api::membership::RemoveBody;
+use node_api::membership::{RemoveBody, RemovingView};
 use node_command::failure::CliError;
-use node_command::progress::ProgressLine;
+use node_command::progress::{self, ProgressLine};
 
 use crate::access::{client, ClusterAccess};
 use crate::directory::ClusterDirectory;
@@ -23,7 +23,10 @@ pub async fn remove_node(target: &ClusterAccess, id: u64, body: RemoveBody, wait
         id = view.and_then(|view| Some(view.current_node(id)?.id)).unwrap_or(id);
     }
     let mut removed = match client.remove_node(id, &body).await {
-        Ok(_) => false,
+        Ok(response) => {
+            print_warnings(&response.body);
+            false
+        }
         Err(error) if error.is_problem("node-not-found") && is_listed(target, id) => true,
         Err(error) => return Err(error.into()),
     };
@@ -39,6 +42,12 @@ pub async fn remove_node(target: &ClusterAccess, id: u64, body: RemoveBody, wait
         }
     }
     Ok(removed)
+}
+
+pub(crate) fn print_warnings(removing: &RemovingView) {
+    for warning in &removing.warnings {
+        progress::warn(&format!("warning: {warning}"));
+    }
 }
 
 /// Whether a local cluster's file lists the node. If the cluster no longer knows a listed node, an earlier removal
@@ -125,9 +134,7 @@ pub mod tests {
             dir: dir.path().to_owned(),
             ..ClusterAccess::default()
         };
-        let removed = remove_node(&target, 2, RemoveBody { dead: false }, true)
-            .await
-            .map(drop);
+        let removed = remove_node(&target, 2, RemoveBody::default(), true).await.map(drop);
         let nodes = ClusterDirectory::open(dir.path()).expect("a cluster").file.nodes;
         (removed, nodes.iter().map(|node| node.id).collect())
     }

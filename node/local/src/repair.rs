@@ -268,8 +268,12 @@ async fn ensure_replacement(path: &Path, node: &NodeEntry, progress: &mut Progre
 pub async fn remove_dead(client: &ApiClient, id: u64) -> Result<(), CliError> {
     let deadline = Instant::now() + REMOVE_DEADLINE;
     loop {
-        match client.remove_node(id, &RemoveBody { dead: true }).await {
-            Ok(_) => return Ok(()),
+        let (dead, force) = (true, false);
+        match client.remove_node(id, &RemoveBody { dead, force }).await {
+            Ok(response) => {
+                crate::remove::print_warnings(&response.body);
+                return Ok(());
+            }
             // An earlier attempt removed it.
             Err(error) if error.is_problem("node-not-found") => return Ok(()),
             // The new node may not be a member yet, or the old one may still be considered up.

@@ -18,6 +18,9 @@ pub struct RemoveArgs {
     /// The node is permanently lost: rebuild its replicas from the other nodes
     #[arg(long)]
     dead: bool,
+    /// Remove the node even if the other nodes must then delete telemetry to meet retention.telemetry_bytes
+    #[arg(long)]
+    force: bool,
     /// Return immediately; the removal continues in the background
     #[arg(long)]
     no_wait: bool,
@@ -27,7 +30,8 @@ pub struct RemoveArgs {
 
 pub async fn remove(args: RemoveArgs, output: OutputMode) -> Result<(), CliError> {
     node_local::stop_check::warn_of_other_outages(&args.target, args.id).await;
-    let removed = remove_node(&args.target, args.id, RemoveBody { dead: args.dead }, !args.no_wait).await?;
+    let (dead, force) = (args.dead, args.force);
+    let removed = remove_node(&args.target, args.id, RemoveBody { dead, force }, !args.no_wait).await?;
     match output {
         OutputMode::Json => output::json(&json!({ "node": args.id, "removed": removed })),
         OutputMode::Table if removed => {

@@ -1,0 +1,123 @@
+//! Predicts whether retention by size deletes telemetry when the other nodes take over the replicas of a removed node.
+
+use std::collections::BTreeMap;
+
+use actors::id::{NodeId, ShardId};
+use actors::level::Level;
+use actors::time::Timestamp;
+
+use super::nodes::target_placement;
+use crate::catalog::{CatalogCommand, NodeStage};
+use crate::node::reports;
+use crate::Cluster;
+
+const MIB: u64 = 1 << 20;
+/// The suggested limit leaves one part in this many for the telemetry that has arrived since the last count.
+const HEADROOM_DIVISOR: u64 = 16;
+
+/// The effect of a removal on the retained telemetry, as a message for the operator.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum RemovalForecast {
+    /// Too few nodes would remain for the stored telemetry.
+    Deletes(String),
+    Warning(String),
+}
+
+impl Cluster {
+    /// `None` without a size limit, or if the removal leaves as much space as before.
+    pub async fn forecast_removal(&self, node: NodeId) -> Option<RemovalForecast> {
+        let limit = self.policy().retention().limits.telemetry_bytes?;
+        let catalog = self.catalog();
+        if self.level() < Level::SIZE_RETENTION || catalog.stage(node) != Some(NodeStage::Member) {
+            return None;
+        }
+        let command = target_placement(&catalog, catalog.replication_wanted, Some((node, false)), Timestamp(0));
+        let CatalogCommand::SetTargets { shards: after, .. } = command else {
+            return None;
+        };
+        let before: Vec<Vec<NodeId>> = catalog.shards.iter().map(|it| it.target.clone()).collect();
+        let mut sizes = BTreeMap::<ShardId, u64>::new();
+        let progress = reports::fetch_progress(self.rpc(), &catalog).await;
+        for (shard, bytes) in progress.into_values().flat_map(|report| report.telemetry_bytes) {
+            // A replica that is being copied has less.
+            let size = sizes.entry(shard).or_default();
+            *size = bytes.max(*size);
+        }
+        forecast(limit, &sizes, (before.as_slice(), after.as_slice()))
+    }
+}
+
+/// The nodes of each shard, by shard number.
+type ShardTargets<'a> = &'a [Vec<NodeId>];
+
+fn forecast(
+    limit: u64,
+    sizes: &BTreeMap<ShardId, u64>,
+    (before, after): (ShardTargets<'_>, ShardTargets<'_>),
+) -> Option<RemovalForecast> {
+    let is_counted = sizes.len() >= after.len();
+    let (before, after) = (bytes_by_node(before, sizes), bytes_by_node(after, sizes));
+    let fullest = |nodes: &BTreeMap<NodeId, u64>| nodes.values().copied().max().unwrap_or(0);
+    let (bytes, has_fewer_nodes) = (fullest(&after), after.len() < before.len());
+    let usage = format!(
+        "the fullest node holds {} MiB of telemetry after the removal, and retention.telemetry_bytes is {} MiB",
+        bytes.div_ceil(MIB),
+        limit / MIB
+    );
+    // A node also exceeds the limit between two checks.
+    if bytes > limit.max(fullest(&before)) {
+        let text = format!(
+            "{usage}, so the oldest messages are deleted; a limit of {}MiB keeps them",
+            (bytes + bytes / HEADROOM_DIVISOR).div_ceil(MIB)
+        );
+        // The replacement of a node only distributes the shards differently, and must not delay a repair.
+        return Some(if has_fewer_nodes {
+            RemovalForecast::Deletes(text)
+        } else {
+            RemovalForecast::Warning(text)
+        });
+    }
+    let text = if is_counted {
+        format!("{usage}; fewer nodes retain less history under the same limit")
+    } else {
+        "the stored telemetry is not counted yet, and the remaining nodes delete what exceeds \
+         retention.telemetry_bytes; raise it now if they are near it"
+            .to_owned()
+    };
+    has_fewer_nodes.then_some(RemovalForecast::Warning(text))
+}
+
+fn bytes_by_node(targets: ShardTargets<'_>, sizes: &BTreeMap<ShardId, u64>) -> BTreeMap<NodeId, u64> {
+    let mut bytes = BTreeMap::<NodeId, u64>::new();
+    for (nodes, shard) in targets.iter().zip(0..=u16::MAX) {
+        for node in nodes {
+            *bytes.entry(*node).or_default() += sizes.get(&ShardId(shard)).copied().unwrap_or(0);
+        }
+    }
+    bytes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_removal_is_refused_only_if_it_deletes_telemetry() {
+        let four: Vec<Vec<NodeId>> = vec![vec![1, 2, 3], vec![2, 3, 4], vec![3, 4, 1], vec![4, 1, 2]];
+        let three: Vec<Vec<NodeId>> = vec![vec![1, 2, 3]; 4];
+        let replaced: Vec<Vec<NodeId>> = vec![vec![1, 2, 4]; 4];
+        // Each counted shard has 16 MiB.
+        let check = |limit_mib: u64, counted: u16, before: &[Vec<NodeId>], after: &[Vec<NodeId>]| {
+            let sizes: BTreeMap<_, _> = (0..counted).map(|shard| (ShardId(shard), 16 * MIB)).collect();
+            format!("{:?}", forecast(limit_mib * MIB, &sizes, (before, after)))
+        };
+        for (found, kind, part) in [
+            (check(48, 4, &four, &three), "Some(Deletes", "a limit of 68MiB"),
+            (check(68, 4, &four, &three), "Some(Warning", "holds 64 MiB"),
+            (check(48, 0, &four, &three), "Some(Warning", "not counted yet"),
+            (check(63, 4, &three, &replaced), "None", "None"),
+        ] {
+            assert!(found.starts_with(kind) && found.contains(part), "{found}");
+        }
+    }
+}
