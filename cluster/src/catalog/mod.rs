@@ -481,6 +481,19 @@ pub fn tenants_with_edges_on_disk(store: &dyn StateStore) -> io::Result<std::col
     Ok(tenants)
 }
 
+/// The JSON document with the settings of the cluster, if any are set.
+pub fn cluster_settings_on_disk(store: &dyn StateStore) -> io::Result<Option<String>> {
+    let mut text = None;
+    if let Some(range) = space_on_disk(store)?.map(|space| space.range(RowKind::Definition)) {
+        rows::scan(store, range, |(tenant, kind, _): DefinitionKey, found: Definition| {
+            if tenant == crate::audit::CLUSTER && kind == DefinitionKind::Settings {
+                text = Some(found.text);
+            }
+        })?;
+    }
+    Ok(text)
+}
+
 /// The erasure records of all tenants.
 pub fn erasure_records_on_disk(store: &dyn StateStore) -> io::Result<Vec<crate::api::ErasureRecord>> {
     let mut records = Vec::new();

@@ -78,6 +78,19 @@ impl StateRestore {
         crate::catalog::tenants_on_disk(&*self.store)
     }
 
+    /// The JSON document with the settings of the restored cluster, if any are set.
+    pub fn cluster_settings(&self) -> io::Result<Option<String>> {
+        crate::catalog::cluster_settings_on_disk(&*self.store)
+    }
+
+    /// What each of `nodes` new nodes stores on average, in percent of what a node of the original cluster stored.
+    pub fn node_share_percent(&self, nodes: usize) -> io::Result<usize> {
+        let original = crate::catalog::on_disk(&*self.store)?;
+        let replication = crate::catalog::placement::replication(original.replication_wanted.max(1), nodes);
+        let new_share = usize::from(replication) * original.members().count();
+        Ok(100 * new_share / (usize::from(original.replication) * nodes).max(1))
+    }
+
     /// The erasures of the restored catalog, including unfinished ones.
     pub fn erasure_records(&self) -> io::Result<Vec<crate::api::ErasureRecord>> {
         crate::catalog::erasure_records_on_disk(&*self.store)

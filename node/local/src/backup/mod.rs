@@ -14,6 +14,7 @@ pub mod restore;
 mod restore_target;
 mod scratch;
 mod selection;
+mod size_limit;
 pub mod source;
 pub mod store;
 mod this_node;

@@ -65,6 +65,9 @@ pub async fn restore_cluster(
     };
     progress.set_status("writing the new nodes' data");
     let mut summary = RestoreSummary::new(&restored, &request.history.folder, start);
+    // The nodes of a local cluster have the default configuration.
+    let warning = super::size_limit::warn(&restored, usize::from(options.nodes), None);
+    summary.warnings.extend(warning);
     let nodes = (options.nodes, options.base_port);
     let kms = node.and_then(|config| config.security.kms);
     let uploads = restored.uploads.clone();
@@ -133,6 +136,13 @@ pub async fn restore_this_node(
     progress.set_status("writing the node's data");
     let mut summary = RestoreSummary::new(&restored, &request.history.folder, start);
     summary.joins = generation.joins;
+    let (nodes, limit) = (
+        node.config().cluster.members.len(),
+        node.config().retention.telemetry_bytes,
+    );
+    summary
+        .warnings
+        .extend(super::size_limit::warn(&restored, nodes, limit));
     // The running nodes have the files, and may have deleted some since. An interrupted copy is repeated with the restore.
     if !options.without_uploads && !generation.joins {
         let target = (Some(node.config()), options.rename_default.as_deref());
