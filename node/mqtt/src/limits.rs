@@ -37,8 +37,6 @@ pub struct MqttLimits {
     pub receive_maximum: u16,
     /// In-flight commands per connection; beyond this, its socket is not read. Default 256.
     pub in_flight_max: usize,
-    /// In-flight commands per connection beyond which QoS 0 publishes are dropped. Default 128.
-    pub qos0_in_flight_max: usize,
     /// Payload bytes in flight over all connections of this node. Default 256 MiB.
     pub node_in_flight_bytes_max: usize,
     /// Children per connection of a gateway device. Default 1,000.
@@ -47,7 +45,8 @@ pub struct MqttLimits {
     pub child_check_interval: Duration,
     /// Topic aliases a client may use in one connection (MQTT 5). Default 16.
     pub topic_alias_max: u16,
-    /// How long a request may wait for capacity before the client is asked to retry. Default 1 s.
+    /// How long a request may wait for capacity before the client is asked to retry, and QoS 0 telemetry before it
+    /// may be dropped. Default 1 s.
     pub admission_wait: Duration,
     /// Bytes buffered by all connections of this node: incomplete or queued packets, and unread responses and
     /// downlinks. Beyond this, the connections that buffer most are closed. Default 256 MiB.
@@ -97,7 +96,6 @@ impl Default for MqttLimits {
             packet_bytes_max: 320 * 1024,
             receive_maximum: 32,
             in_flight_max: 256,
-            qos0_in_flight_max: 128,
             node_in_flight_bytes_max: 256 * 1024 * 1024,
             children_max: 1_000,
             child_check_interval: Duration::from_secs(10),

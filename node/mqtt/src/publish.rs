@@ -214,7 +214,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
     }
 
     /// Returns the publish and its reserved bytes if there is capacity. Otherwise it is queued, with all later packets
-    /// behind it, unless it has QoS 0 and `may_be_lost`; then it is dropped.
+    /// behind it. With QoS 0 and `may_be_lost`, it is dropped instead if the in-flight bytes are exhausted, or if it
+    /// has already waited for `admission_wait`.
     pub(super) fn admit(&mut self, publish: Box<Publish>, may_be_lost: bool) -> Option<(Box<Publish>, usize)> {
         let size = publish.payload.len();
         self.admit_sized(publish, size, may_be_lost)
@@ -226,19 +227,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MqttConnection<S> {
         let bytes = size + OVERHEAD_BYTES;
         let at_most_once = publish.packet_id.is_none();
         let may_be_lost = may_be_lost && at_most_once;
-        let is_over_limit = may_be_lost && self.inflight.len() >= self.shared.limits.qos0_in_flight_max;
-        let admission = if is_over_limit {
-            CommandAdmission::NoCapacity
-        } else {
-            self.session.admit(bytes)
-        };
+        let admission = self.session.admit(bytes);
         if admission == CommandAdmission::Admitted {
             self.slot.meter().take(billable_messages(payload), self.now);
             metrics::publish(publish.qos as usize, payload);
             return Some((publish, bytes));
         }
-        self.trace_throttled(&publish, "overload", may_be_lost);
-        if may_be_lost {
+        // A burst fills the concurrency limiter of an idle shard too, so only a long wait indicates overload.
+        let is_overdue = self.input.held_for(self.now).unwrap_or_default() >= self.shared.limits.admission_wait;
+        let is_dropped = may_be_lost && (admission == CommandAdmission::NoCapacity || is_overdue);
+        self.trace_throttled(&publish, "overload", is_dropped);
+        if is_dropped {
             metrics::publish_dropped("overload");
             self.count_failed(1);
             return None;

@@ -51,27 +51,63 @@ fn window_of_311_is_back_pressure() {
     });
 }
 
-/// QoS 0 is dropped when too much is in flight; QoS 1 is not.
+/// The initial concurrency limit of each of the fixture's 16 shards.
+const SHARD_LIMIT: usize = 512;
+
+/// The burst waits at the limit of its connection, or at that of its shard.
+#[test]
+fn a_qos0_burst_is_slowed_down_and_not_dropped() {
+    for (in_flight_max, submitted) in [(256, 256), (1_000, SHARD_LIMIT)] {
+        let limits = MqttLimits {
+            in_flight_max,
+            ..MqttLimits::default()
+        };
+        with_gateway(limits, |bench| async move {
+            let mut lamp = Client5::connected(&bench, "lamp").await;
+            bench.fake.hold();
+            for _ in 0..700 {
+                lamp.publish(0, "devices/lamp/telemetry", "zero").await;
+            }
+            lamp.publish(1, "devices/lamp/telemetry", "one").await;
+            eventually("the limit is reached", || bench.fake.held() == submitted).await;
+            bench.fake.release();
+            assert_eq!(lamp.puback().await.reason_code, v5::PublishAckReason::Success);
+            assert_eq!(bench.fake.bodies("lamp").len(), 701);
+        });
+    }
+}
+
+/// QoS 0 is dropped if it has waited too long for its shard, or if the in-flight bytes are exhausted; QoS 1 is not.
 #[test]
 fn qos0_is_dropped_under_load() {
     metrics();
-    let limits = MqttLimits {
-        qos0_in_flight_max: 4,
+    let overdue = MqttLimits {
+        in_flight_max: 1_000,
+        admission_wait: Duration::ZERO,
         ..MqttLimits::default()
     };
-    with_gateway(limits, |bench| async move {
-        let mut lamp = Client5::connected(&bench, "lamp").await;
-        bench.fake.hold();
-        for _ in 0..10 {
-            lamp.publish(0, "devices/lamp/telemetry", "zero").await;
-        }
-        lamp.publish(1, "devices/lamp/telemetry", "one").await;
-        eventually("five publishes are submitted", || bench.fake.held() == 5).await;
-        bench.fake.release();
-        assert_eq!(lamp.puback().await.reason_code, v5::PublishAckReason::Success);
-        assert_eq!(bench.fake.bodies("lamp"), ["zero", "zero", "zero", "zero", "one"]);
-        assert!(has_metric("publishes_dropped_total{reason=\"overload\"}"));
-    });
+    let full = MqttLimits {
+        node_in_flight_bytes_max: 1500,
+        ..MqttLimits::default()
+    };
+    for limits in [overdue, full] {
+        with_gateway(limits, |bench| async move {
+            let mut lamp = Client5::connected(&bench, "lamp").await;
+            bench.fake.hold();
+            for _ in 0..SHARD_LIMIT + 10 {
+                lamp.publish(0, "devices/lamp/telemetry", "zero").await;
+            }
+            lamp.send(v5::Packet::PingRequest).await;
+            assert!(matches!(lamp.next().await, Some(v5::Packet::PingResponse)));
+            let submitted = bench.fake.held();
+            assert!((1..=SHARD_LIMIT).contains(&submitted), "{submitted}");
+            lamp.publish(1, "devices/lamp/telemetry", "one").await;
+            bench.fake.release();
+            assert_eq!(lamp.puback().await.reason_code, v5::PublishAckReason::Success);
+            assert_eq!(bench.fake.bodies("lamp").len(), submitted + 1);
+            assert!(has_metric("publishes_dropped_total{reason=\"overload\"}"));
+        });
+    }
 }
 
 /// Tests share the recorder, so the counts are lower bounds.

@@ -138,7 +138,7 @@ fn a_client_without_credentials_learns_nothing_about_the_profile() {
 fn a_burst_with_qos_0_is_slowed_down_and_not_dropped() {
     with_plug(|bench| async move {
         let mut plug = Client5::connected(&bench, "plug").await;
-        let limit = MqttLimits::default().qos0_in_flight_max;
+        let limit = MqttLimits::default().in_flight_max;
         bench.fake.hold();
         for _ in 0..2 * limit {
             plug.publish(0, "state", "1").await;
