@@ -274,6 +274,23 @@ groups:
           summary: "{{ $value | humanizePercentage }} of the publishes to {{ $labels.job }} are rejected"
           runbook: docs/operations.md#holdfastrefusals
 
+      - alert: HoldfastQos0Dropped
+        # Closing connections and the status messages of applications lose publishes in normal operation. The series
+        # first appears with the first drop, which increase() alone would miss.
+        expr: |
+          sum by (job, reason) (
+            increase(holdfast_mqtt_publishes_dropped_total{reason!~"connection_closed|unconfirmed|back_end"}[15m]) > 0
+            or (
+              holdfast_mqtt_publishes_dropped_total{reason!~"connection_closed|unconfirmed|back_end"} > 0
+              unless holdfast_mqtt_publishes_dropped_total offset 15m
+            )
+          )
+        for: 0s
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $labels.job }} has dropped QoS 0 messages: {{ $labels.reason }}"
+          runbook: docs/operations.md#holdfastqos0dropped
+
       - alert: HoldfastProfileFallbacks
         expr: sum by (job, tenant, profile, reason) (rate(holdfast_profile_fallbacks_total[15m])) > 0
         for: 30m

@@ -226,6 +226,38 @@ tests:
               summary: 5% of the publishes to holdfast are rejected
               runbook: docs/operations.md#holdfastrefusals
 
+  - name: dropped QoS 0 messages, including the first ones
+    interval: 1m
+    input_series:
+      - series: 'holdfast_mqtt_publishes_dropped_total{job="holdfast", instance="a", reason="overload"}'
+        values: '_x20 7x20'
+      - series: 'holdfast_mqtt_publishes_dropped_total{job="holdfast", instance="a", reason="tenant_quota"}'
+        values: '0x20 3x20'
+      - series: 'holdfast_mqtt_publishes_dropped_total{job="holdfast", instance="a", reason="connection_closed"}'
+        values: '0+5x40'
+      - series: 'holdfast_mqtt_publishes_dropped_total{job="holdfast", instance="a", reason="unconfirmed"}'
+        values: '0+5x40'
+      - series: 'holdfast_mqtt_publishes_dropped_total{job="holdfast", instance="a", reason="back_end"}'
+        values: '0+1x40'
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: HoldfastQos0Dropped
+        exp_alerts: []
+      - eval_time: 25m
+        alertname: HoldfastQos0Dropped
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: holdfast, reason: overload }
+            exp_annotations:
+              summary: "holdfast has dropped QoS 0 messages: overload"
+              runbook: docs/operations.md#holdfastqos0dropped
+          - exp_labels: { severity: ticket, job: holdfast, reason: tenant_quota }
+            exp_annotations:
+              summary: "holdfast has dropped QoS 0 messages: tenant_quota"
+              runbook: docs/operations.md#holdfastqos0dropped
+      - eval_time: 40m
+        alertname: HoldfastQos0Dropped
+        exp_alerts: []
+
   - name: a profile that keeps failing to map messages
     interval: 1m
     input_series:
