@@ -131,6 +131,27 @@ fn a_backtest_warns_about_series_that_arrive_separately() {
 }
 
 #[test]
+fn a_backtest_warns_about_a_window_that_mixes_components() {
+    for (filter, raise, remedy) in [
+        ("", "avg(body.used) > 90", Some("component = 'disk{path=/a}'")),
+        ("body.path = '/a'", "avg(body.used) > 90", None),
+        ("", "avg(body.idle) > 90", None),
+    ] {
+        let rule = json!({ "where": filter, "window": { "tumbling": "1m" }, "raise": raise });
+        let fixture = RuleFixture::with_rule("full", rule);
+        let mut backtest = actors::rules::Backtest::new(fixture.key, [None, None, None], fixture.rules, fixture.now);
+        let message = TelemetryMessage {
+            body: "disk,path=/a used=95\ndisk,path=/b used=5\ncpu,n=0 idle=1".into(),
+            content_type: Some("application/vnd.influx.line-protocol".into()),
+            ..TelemetryMessage::default()
+        };
+        backtest.add_message(message, fixture.now);
+        let found = backtest.warning().and_then(|warning| warning.split('"').nth(1));
+        assert_eq!(found, remedy, "{filter} {raise}");
+    }
+}
+
+#[test]
 fn a_stream_that_clears_another_is_counted_only_through_a_profile() {
     for has_profile in [true, false] {
         let mut fixture = RuleFixture::with_rule("hot", json!({ "raise": "body.t > 80" }));

@@ -1,8 +1,10 @@
-//! Detects a rule that mixes several series of a device. They share one alarm, so each can clear that of another.
+//! Detects a rule that mixes several series of a device. They share one alarm, so each can clear that of another,
+//! and one window or detector.
 
 use std::collections::BTreeSet;
 
 use super::super::context::{DeviceEvalData, EvalContext, EvalSubject, RuleInput};
+use super::super::definition::RuleWindow;
 use super::super::series::{names_series, ReadingSeries};
 use super::super::{Rule, RuleTrigger, TenantRules};
 use crate::expr::{Expr, ExprValue, FieldPath};
@@ -12,6 +14,8 @@ use crate::payload::is_field_path;
 pub(super) struct MixedSeriesCheck {
     /// The fields that `raise` reads, each with the series of the first reading that had it.
     fields: Vec<(FieldPath, BTreeSet<String>)>,
+    /// Whether a window or a detector receives the values of all selected components.
+    is_aggregated: bool,
     pub warning: Option<String>,
 }
 
@@ -33,15 +37,17 @@ impl Rule {
 impl MixedSeriesCheck {
     pub fn new(rule: &Rule) -> Self {
         let is_deliberate = rule.clear.iter().any(names_series);
+        let has_state = rule.window != RuleWindow::None || rule.detection.is_some();
         let names = rule.raise.iter().flat_map(Expr::names);
         let fields = names.filter(|name| !is_deliberate && name.body_path().is_some_and(is_field_path));
         Self {
             fields: fields.map(|name| (name, BTreeSet::new())).collect(),
+            is_aggregated: has_state && !rule.raise.iter().any(names_series),
             warning: None,
         }
     }
 
-    /// The components of one reading are evaluated together, so only series that arrive separately count.
+    /// A threshold evaluates the components of one reading together, so it mixes only series that arrive separately.
     pub fn add(&mut self, rules: &TenantRules, device: &DeviceEvalData, reading: &RuleInput<'_>) {
         let Some(rule) = rules.all.first().filter(|_| self.warning.is_none()) else {
             return;
@@ -66,16 +72,23 @@ impl MixedSeriesCheck {
                 .iter()
                 .filter(|(_, input)| !matches!(input.value(&name.steps), ExprValue::Null));
             let series: BTreeSet<String> = with_field.map(|(series, _)| series.clone()).collect();
-            if first.is_empty() {
-                *first = series;
-            } else if let Some((one, other)) = first.first().zip(series.first()).filter(|_| first.is_disjoint(&series))
-            {
+            let together = series.first().zip(series.iter().nth(1));
+            let separate = first.first().zip(series.first()).filter(|_| first.is_disjoint(&series));
+            if let Some((one, other)) = together.or(separate).filter(|_| self.is_aggregated) {
+                self.warning = Some(format!(
+                    "device {} sends {name} for {one} and for {other}, and the rule's window or detector mixes their \
+                     values; unless that is intended, write a rule for each, as in where = \"{one}\"",
+                    device.view.id
+                ));
+            } else if let Some((one, other)) = separate {
                 self.warning = Some(format!(
                     "device {} sends {name} separately for {one} and for {other}, so each can clear the alarm of the \
                      other; write a rule for each, as in where = \"{one}\", or send them in one message (Telegraf: \
                      layout = \"batch\")",
                     device.view.id
                 ));
+            } else if first.is_empty() {
+                *first = series;
             }
         }
     }
