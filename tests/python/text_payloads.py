@@ -46,6 +46,8 @@ def through_a_profile(cluster: Stamp, _: Stamp) -> None:
     assert [it["decoded"]["value"] for it in items[:4]] == ["ON", 21.5, None, "21,5"]
     assert len(items) == len(sent) and cluster.metric("holdfast_decode_errors_total") == 2
     assert items[-1]["decode_error"].startswith("invalid JSON"), items[-1]
+    cluster.run("device", "telemetry", "d")
+    assert "failed to decode 2 of 7 messages; the first is seq 6: " in cluster.last_stderr, cluster.last_stderr
     assert cluster.result("decoder", "test")["failed"] == 2
     assert not any("format" in it for it in api(cluster, "GET", "devices/native/telemetry")["items"])
     assert alarms(cluster, "hot") == {"d": {"body.value": 21.5}}

@@ -492,9 +492,25 @@ fn show_telemetry(output: OutputMode, by_device_time: bool, page: &ApiResponse<T
     let time = if by_device_time { "time" } else { "enqueued_at" };
     let header = ["seq", time, "stream", "content_type", "body"];
     output::table(&header, page.body.items.iter().map(row).collect());
+    if let Some(warning) = decode_warning(&page.body.items) {
+        output::warning(&warning);
+    }
     if let Some(next) = page.body.next {
         output::line(&format!("more results: continue with --after-seq {next}"));
     }
+}
+
+/// The table has no column for `decode_error`.
+fn decode_warning(items: &[TelemetryItem]) -> Option<String> {
+    let mut errors = items
+        .iter()
+        .filter_map(|item| Some((item.seq, item.decode_error.as_ref()?)));
+    let (seq, error) = errors.next()?;
+    let (failed, total) = (1 + errors.count(), items.len());
+    let mut text = format!("failed to decode {failed} of {total} messages; the first is seq {seq}: {error}");
+    // The error can quote the payload.
+    output::escape_controls(&mut text);
+    Some(text)
 }
 
 /// Formats a payload that is either JSON or base64.
