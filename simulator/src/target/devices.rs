@@ -176,6 +176,11 @@ impl TestDevices {
         }
         let temporary = self.temporary_tenant().map(str::to_owned);
         tenancy::warn_about_real_tenants(&loaded.scenario, temporary.as_deref(), observer);
+        if !self.state.is_development {
+            for warning in tenancy::unscoped_job_warnings(&loaded.scenario, temporary.as_deref()) {
+                observer.notice(&warning);
+            }
+        }
         loaded.test_run = self.reference().cloned();
         loaded.generated_key = match &self.state.test_run {
             _ if self.state.is_keyless => None,

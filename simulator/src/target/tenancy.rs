@@ -10,7 +10,7 @@ use super::devices::TestDevicesObserver;
 use super::test_run::TestRun;
 use crate::drive::Endpoints;
 use crate::run::api::{runtime, SimApiClient};
-use crate::scenario::{LoadScenario, ScenarioFleet};
+use crate::scenario::{LoadScenario, ScenarioFleet, ScenarioJob};
 
 const SESSION_DEADLINE: Duration = Duration::from_secs(5);
 
@@ -71,13 +71,29 @@ pub fn fallback_notice(reason: &str) -> String {
 pub fn unscoped_job(scenario: &LoadScenario, has_temporary_tenant: bool) -> Option<usize> {
     let is_isolated = has_temporary_tenant && scenario.fleet.iter().all(|fleet| fleet.tenant.is_none());
     let mut jobs = scenario.job.iter();
-    jobs.position(|job| !is_isolated && (job.order.contains_key("where") || job.order.contains_key("devices")))
+    jobs.position(|job| !is_isolated && is_unscoped(job))
+}
+
+/// One warning for each job that selects its devices by `where` or `devices` outside the temporary tenant.
+pub fn unscoped_job_warnings(scenario: &LoadScenario, temporary: Option<&str>) -> Vec<String> {
+    let warning = |(at, job): (usize, &ScenarioJob)| {
+        let is_targeted = |fleet: &&ScenarioFleet| job.fleet.as_ref().is_none_or(|name| *name == fleet.name);
+        let tenant = scenario.tenant(scenario.fleet.iter().find(is_targeted)?);
+        (is_unscoped(job) && (tenant.is_none() || tenant != temporary)).then(|| {
+            format!(
+                "warning: job[{at}] also acts on the real devices in {} that its `where` or `devices` matches; to \
+                 prevent that, use only `fleet`",
+                describe_tenant(tenant)
+            )
+        })
+    };
+    scenario.job.iter().enumerate().filter_map(warning).collect()
 }
 
 pub fn warn_about_real_tenants(scenario: &LoadScenario, temporary: Option<&str>, observer: &dyn TestDevicesObserver) {
     let tenants: BTreeSet<_> = scenario.fleet.iter().map(|fleet| scenario.tenant(fleet)).collect();
     for tenant in tenants.into_iter().filter(|it| it.is_none() || *it != temporary) {
-        let name = tenant.map_or("the default tenant".to_owned(), |name| format!("tenant {name}"));
+        let name = describe_tenant(tenant);
         let advice = match (tenant, scenario.target.temporary_tenant) {
             (None, false) => "; to keep them apart, set target.temporary_tenant = true",
             _ => "",
@@ -88,9 +104,38 @@ pub fn warn_about_real_tenants(scenario: &LoadScenario, temporary: Option<&str>,
     }
 }
 
+fn is_unscoped(job: &ScenarioJob) -> bool {
+    job.order.contains_key("where") || job.order.contains_key("devices")
+}
+
+fn describe_tenant(tenant: Option<&str>) -> String {
+    tenant.map_or("the default tenant".to_owned(), |name| format!("tenant {name}"))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_job_that_can_reach_real_devices_is_named_with_its_tenant() {
+        for (selection, temporary, is_warned) in [
+            ("where = 'TRUE'", None, true),
+            ("devices = ['pump']", Some("test-1"), true),
+            ("where = 'TRUE'", Some("acme"), false),
+            ("fleet = 'a'", None, false),
+        ] {
+            let text = format!(
+                "name = 't'\ntarget = {{ mqtt = ['127.0.0.1:1'], http = ['127.0.0.1:2'], tenant = 'acme' }}\n\
+                 phase = [{{ kind = 'steady', duration = '10s' }}]\n\
+                 fleet = [{{ name = 'a', profile = 'constant', count = 1 }}]\n\
+                 [[job]]\nat = '1s'\nuntil = '1m'\n{selection}\ndo = {{ method = {{ name = 'reboot' }} }}"
+            );
+            let scenario: LoadScenario = toml::from_str(&text).unwrap();
+            let warnings = unscoped_job_warnings(&scenario, temporary);
+            let is_named = |it: &String| it.contains("job[0]") && it.contains("tenant acme");
+            assert_eq!(warnings.iter().any(is_named), is_warned, "{selection}");
+        }
+    }
 
     #[test]
     fn only_a_scenario_that_asks_for_it_and_can_use_it_gets_a_temporary_tenant() {
