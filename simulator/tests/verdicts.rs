@@ -182,6 +182,31 @@ fn run_without_audit_does_not_pass() {
     }
 }
 
+#[test]
+fn verdict_states_the_checks_that_the_audit_skipped() {
+    let dir = run("", "", false);
+    let files = RunDir(dir.path().to_owned());
+    for (unfinished_jobs, verdict, reason) in [
+        (Vec::new(), SimulatorVerdict::Pass, "; a check was skipped"),
+        (
+            vec!["j-1".to_owned()],
+            SimulatorVerdict::HarnessFailure,
+            "job j-1 is still running",
+        ),
+    ] {
+        let findings = AuditFindings {
+            acked: MESSAGES,
+            remarks: vec!["a check was skipped".into()],
+            unfinished_jobs,
+            ..Default::default()
+        };
+        files.write_json("audit.json", &findings).unwrap();
+        let report = concluded(dir.path());
+        assert_eq!(report.verdict, verdict, "{:?}", report.reasons);
+        assert!(report.reasons[0].contains(reason), "{:?}", report.reasons);
+    }
+}
+
 /// The last message is acknowledged after 10 s.
 #[test]
 fn pass_states_a_rate_that_was_not_reached() {

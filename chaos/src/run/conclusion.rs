@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use actor_types::id::ShardMap;
 use node_formats::numbers::millis;
 use serde::Deserialize;
-use simulator::audit::RestoreEvent;
+use simulator::audit::{AuditFindings, RestoreEvent};
 use simulator::leak_detection::NodeSample;
 use simulator::report::SimulatorReport;
 use simulator::run::directory::{read_lines, JsonLinesWriter, RunDir, RunFile};
@@ -188,6 +188,9 @@ pub(super) fn conclude(
     caveats.retain(|caveat| !reasons.iter().any(|reason| reason.contains(caveat)));
     reasons.extend(caveats);
     runner.notes.extend(effectiveness::idle(&runner.records));
+    runner
+        .notes
+        .extend(evidence.findings.iter().flat_map(AuditFindings::skipped_checks));
     let fault_phase = hypothesis::fault_phase(&runner, &evidence, report.as_ref());
     let cost = fault_phase.and_then(|phase| cost::summary(&runner, &phase.due));
     runner.notes.extend(cost);

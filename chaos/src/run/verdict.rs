@@ -133,6 +133,10 @@ impl VerdictInput<'_> {
                 let message = format!("{} could not be checked: {}", result.invariant, result.evidence);
                 cause(Attribution::Unknown, message)
             }));
+            if let Some(findings) = self.evidence.findings.as_ref().filter(|_| would_pass) {
+                let reasons = findings.unfinished_job_reasons().into_iter();
+                found.extend(reasons.map(|reason| cause(Attribution::Unknown, reason)));
+            }
         }
         found
     }

@@ -314,3 +314,18 @@ fn a_node_that_never_recovers_is_a_violation_although_it_reports_no_digest() {
         assert_eq!(input.verdict().0, verdict);
     }
 }
+
+#[test]
+fn a_running_job_that_must_finish_prevents_a_pass() {
+    let mut evidence = evidence();
+    evidence.findings.as_mut().unwrap().unfinished_jobs.push("j-1".into());
+    let input = VerdictInput {
+        causes: Vec::new(),
+        records: &[],
+        results: &[invariant_result("acked_survive", InvariantStatus::Yes)],
+        evidence: &evidence,
+        outage: None,
+    };
+    let causes = input.inconclusive_causes();
+    assert!(causes.iter().any(|it| it.what.contains("job j-1 is still running")));
+}

@@ -178,9 +178,26 @@ pub struct AuditFindings {
     /// Reasons why checks were skipped.
     #[serde(default)]
     pub remarks: Vec<String>,
+    /// IDs of the jobs with `must_finish` that were still running. They prevent a pass.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unfinished_jobs: Vec<String>,
 }
 
 impl AuditFindings {
+    /// The remarks, shortened for a verdict line. Each part of a history can have its own.
+    pub fn skipped_checks(&self) -> Vec<String> {
+        const LISTED_MAX: usize = 3;
+        let unlisted = self.remarks.len().saturating_sub(LISTED_MAX);
+        let more = (unlisted > 0).then(|| format!("the report lists {unlisted} more skipped checks"));
+        self.remarks.iter().take(LISTED_MAX).cloned().chain(more).collect()
+    }
+
+    /// The reasons why the jobs prevent a verdict.
+    pub fn unfinished_job_reasons(&self) -> Vec<String> {
+        let reason = |id: &String| format!("must_finish could not be checked: job {id} is still running");
+        self.unfinished_jobs.iter().map(reason).collect()
+    }
+
     pub fn record_violation(&mut self, violation: AuditViolation) {
         *self.counts.entry(violation.fact).or_default() += 1;
         if self.violations.len() < REPORTED_VIOLATIONS_MAX {
@@ -227,6 +244,7 @@ impl AuditFindings {
         }
         self.violations.extend(other.violations);
         self.violations.truncate(REPORTED_VIOLATIONS_MAX);
+        self.unfinished_jobs.extend(other.unfinished_jobs);
         for remark in other.remarks {
             if !self.remarks.contains(&remark) {
                 self.remarks.push(remark);

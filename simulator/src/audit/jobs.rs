@@ -237,6 +237,9 @@ async fn check_completion(
                 "job {} runs until {until}: its completion was not checked",
                 note.id
             ));
+            if !note.required.is_empty() {
+                findings.unfinished_jobs.push(note.id.clone());
+            }
             return Ok(());
         }
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -115,6 +115,7 @@ impl SimReportBuilder<'_> {
         }));
         caveats.extend(deliveries.shortfall());
         caveats.extend(audit.iter().flat_map(|audit| audit.decoding.shortfalls()));
+        caveats.extend(audit.iter().flat_map(AuditFindings::skipped_checks));
         let is_unaudited = !self.scenario.audit.enabled && audit.is_none();
         caveats.extend(is_unaudited.then(|| "the audit was disabled".to_owned()));
         let (verdict, reasons) = verdict::verdict(&verdict::VerdictInputs {

@@ -471,6 +471,7 @@ fn inconclusive_reasons(case: &VerdictInputs<'_>) -> Vec<String> {
         }
     }
     reasons.extend(case.audit.and_then(|audit| empty_audit_reason(audit, counts)));
+    reasons.extend(case.audit.into_iter().flat_map(AuditFindings::unfinished_job_reasons));
     reasons
 }
 
