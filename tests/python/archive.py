@@ -76,6 +76,7 @@ def retention(cluster: ArchiveCluster) -> None:
     assert "--yes" in cluster.run("retention", "put", "default", str(policy), code=None)
     cluster.assert_complete()
     cluster.run("retention", "put", "default", str(policy), "--yes")
+    assert "rollups include only JSON numbers" in cluster.last_stderr, cluster.last_stderr
     cluster.run("archive", "compact")
     cluster.send("a", b'{"v": 2}', X_Holdfast_Device_Time=str(old_ms))
     for step in ("status", "flush", "compact"):

@@ -58,6 +58,9 @@ def edits(cluster: Stamp, _: Stamp) -> None:
     assert "temperature_number" in str(answer["notices"]), answer
 
     cluster.run("archive", "column", "retype", "temperature", "number")
+    assert "the rollups do not get the converted values" in cluster.last_stderr, cluster.last_stderr
+    answer = api(cluster, "POST", "sql", {"query": "SELECT sum(sum) FROM telemetry_1h WHERE field = 'temperature'"})
+    assert "only the JSON numbers" in str(answer["notices"]), answer
     cluster.run("archive", "column", "pin", "r519", "--type", "number", "--name", "last_register")
     cluster.run("archive", "column", "drop", "debug", "r4*")
     assert "last_register" not in iceberg_columns(cluster, "telemetry")

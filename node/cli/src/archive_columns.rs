@@ -62,7 +62,8 @@ pub async fn run(command: ColumnCommand, output: OutputMode) -> Result<(), CliEr
         }
         ColumnCommand::Retype { column, kind, target } => {
             let body = RetypeColumnBody { column, kind };
-            ("retyped", client(&target)?.retype_column(&body).await?)
+            let client = client(&target)?.on_warning(output::warning);
+            ("retyped", client.retype_column(&body).await?)
         }
         ColumnCommand::Drop { columns, target } => {
             let body = DropColumnsBody { columns };

@@ -42,6 +42,17 @@ pub async fn drop_columns(context: HttpRequestContext, body: HttpRequestBody) ->
 async fn edit(context: &HttpRequestContext, audited: Value, edit: ColumnEdit) -> Result<HttpResponse, HttpProblem> {
     let archive = service(context)?;
     context.audit_request("archive columns", &audited);
+    let is_retype = matches!(edit, ColumnEdit::Retype(_));
     let changed = context.until_abandoned(archive.edit_columns(context.tenant, edit));
-    Ok(HttpResponse::Ok().json(changed.await??))
+    let changed = changed.await??;
+    let converted = changed.columns.iter().filter(|it| is_retype && it.kind == "number");
+    let warnings = converted.map(|column| {
+        format!(
+            "the rollups do not get the converted values of {}, so its booleans and numbers in quotes are lost when \
+             the raw rows expire",
+            column.name
+        )
+    });
+    super::warnings::set(context, warnings);
+    Ok(HttpResponse::Ok().json(changed))
 }

@@ -68,6 +68,7 @@ pub async fn put(
     };
     let preview = archive.preview_policy(context.tenant, policy, options);
     let preview = context.until_abandoned(preview).await??;
+    super::warnings::set(&context, preview.warnings.iter().cloned());
     let (expires, remains) = (preview.expires, preview.remains.clone());
     if dry_run {
         return Ok(HttpResponse::Ok().json(RetentionPolicyView {

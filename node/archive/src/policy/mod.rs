@@ -139,6 +139,19 @@ impl RetentionPolicy {
             })
     }
 
+    /// What its rollups will lack once the raw rows have expired, one sentence each.
+    fn rollup_warnings(&self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        if self.rollups.values().any(|keep_ms| *keep_ms > self.keep_ms) {
+            warnings.push(
+                "rollups include only JSON numbers, so booleans and numbers in quotes are lost when the raw rows \
+                 expire, even in a retyped column; `holdfast archive status` shows the types of the fields"
+                    .to_owned(),
+            );
+        }
+        warnings
+    }
+
     fn expired_files(&self, manifest: &Manifest, now_ms: u64) -> ExpiryPreview {
         let mut preview = ExpiryPreview::default();
         for file in manifest.files.values() {

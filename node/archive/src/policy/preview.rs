@@ -30,6 +30,8 @@ pub struct PolicyPreview {
     pub expires: ExpiryPreview,
     /// One sentence for each place.
     pub remains: Vec<String>,
+    /// What the rollups will lack.
+    pub warnings: Vec<String>,
     policy: String,
     change: Option<PolicyChange>,
 }
@@ -97,6 +99,7 @@ impl TenantArchive {
         Ok(PolicyPreview {
             expires,
             remains,
+            warnings: policy.rollup_warnings(),
             policy: policy.name,
             change,
         })

@@ -81,3 +81,16 @@ fn invalid_policies_name_their_key() {
     }
     assert_eq!(policy("p", json!({"keep": "10y"})).unwrap().keep_ms, 3653 * DAY_MS);
 }
+
+#[test]
+fn rollups_that_outlive_the_raw_rows_have_a_warning() {
+    for (spec, expected) in [
+        (json!({"keep": "7d", "rollups": [{"every": "1h"}]}), 1),
+        (json!({"keep": "7d", "rollups": [{"every": "1h", "keep": "7d"}]}), 0),
+        (json!({"keep": "7d"}), 0),
+        (json!({"rollups": [{"every": "1h"}]}), 0),
+    ] {
+        let warnings = policy("p", spec.clone()).unwrap().rollup_warnings();
+        assert_eq!(warnings.len(), expected, "{spec}");
+    }
+}

@@ -1,5 +1,7 @@
 //! Warns when a statement names a column, or a field of a rollup, that lacks values which the user expects in it.
 
+use std::collections::BTreeSet;
+
 use worker_protocol::field_path::format_path;
 use worker_protocol::schema::{FieldColumn, FieldType, TableSchema};
 use worker_protocol::unstored::UnstoredScope;
@@ -48,9 +50,36 @@ impl TelemetryTable {
                     )
                 })
             }));
+            if statement.column_references().contains("field") {
+                notices.extend(omitted_from_rollups(schema, &text));
+            }
         }
         notices
     }
+}
+
+/// One notice for each field that has values other than numbers, and whose name is a string literal in `query`.
+fn omitted_from_rollups(schema: &TableSchema, query: &str) -> Vec<String> {
+    let is_named = |name: &str| query.contains(&format!("'{name}'"));
+    let columns = || schema.columns.iter().filter(|column| column.field.is_json());
+    let stored = columns().filter(|column| column.rollup_field().is_none());
+    let unstored = schema.unstored.iter();
+    let unstored = unstored.filter(|it| matches!(it.scope, UnstoredScope::Exact(FieldType::Boolean | FieldType::Text)));
+    let paths: BTreeSet<&Vec<String>> = stored
+        .map(|column| &column.field.path)
+        .chain(unstored.map(|entry| &entry.path))
+        .collect();
+    let mut notices = Vec::new();
+    for path in paths {
+        let field = schema.rollup_name(path);
+        if is_named(&field) || columns().any(|column| column.field.path == *path && is_named(&column.name)) {
+            notices.push(format!(
+                "the rollups have only the JSON numbers of the field '{field}'; its booleans and text, including \
+                 numbers in quotes, are only in the table telemetry, until they expire"
+            ));
+        }
+    }
+    notices
 }
 
 fn referenced<'a>(schema: &'a TableSchema, statement: &ParsedStatement) -> impl Iterator<Item = &'a FieldColumn> {
@@ -81,4 +110,40 @@ fn other_type(schema: &TableSchema, column: &FieldColumn, referenced: &[&FieldCo
         other.name(),
         other.min(kind).name()
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use worker_protocol::schema::FieldKey;
+
+    use super::*;
+
+    #[test]
+    fn a_named_field_with_values_other_than_numbers_has_a_notice() {
+        let fields = [
+            ("plain", FieldType::Number),
+            ("retyped", FieldType::Number),
+            ("mixed", FieldType::Number),
+            ("mixed", FieldType::Text),
+            ("door.open", FieldType::Boolean),
+        ];
+        let mut schema = TableSchema::default();
+        schema.extend(&fields.map(|(path, kind)| FieldKey {
+            path: path.split('.').map(str::to_owned).collect(),
+            kind,
+        }));
+        for column in &mut schema.columns {
+            column.converts = column.name == "retyped";
+        }
+        for (field, expected) in [
+            ("plain", 0),
+            ("retyped", 1),
+            ("mixed", 1),
+            ("door_open", 1),
+            ("$.door.open", 1),
+        ] {
+            let query = format!("SELECT sum FROM telemetry_1h WHERE field = '{field}'");
+            assert_eq!(omitted_from_rollups(&schema, &query).len(), expected, "{field}");
+        }
+    }
 }
