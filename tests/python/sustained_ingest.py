@@ -4,6 +4,7 @@ import base64
 import json
 import random
 import signal
+import subprocess
 import sys
 import time
 from typing import Any
@@ -103,6 +104,8 @@ def benchmark(stamp: Stamp, _: Stamp) -> None:
     command = ["bench", "--section", "sustained", "--devices", "10", "--repetitions", "1", "--duration", "2s"]
     command += ["--sustained-duration", "2s", "--compare", "mosquitto", "--chart", str(chart), "--output", "json"]
     assert "not a holdfast binary" in stamp.run(*command, "--baseline", "/bin/true", code=75)
+    in_memory = [stamp.binary, *command, "--baseline", "/bin/true", "--dir", "/dev/shm"]
+    assert "in-memory file system" in subprocess.run(in_memory, capture_output=True, text=True, check=False).stderr
     measures = {(it["who"], it["name"]): it["median"] for it in json.loads(stamp.run(*command))["measures"]}
     for who in ("holdfast", "mosquitto"):
         assert measures[who, "sustained, incompressible, window 16: throughput"] > 0

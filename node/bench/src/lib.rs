@@ -96,6 +96,13 @@ fn bench(
     if launcher.is_development_build() {
         report.warn_of_development_build("this binary");
     }
+    let parent = args.dir.clone().unwrap_or_else(std::env::temp_dir);
+    if is_in_memory(&parent) {
+        let dir = parent.display();
+        report.warn(format!(
+            "{dir} is an in-memory file system, where syncs are free; use --dir"
+        ));
+    }
     let measured = sections(args, launcher, &mut report, interrupt);
     match output {
         BenchOutput::Table => report.print_table(),
@@ -161,6 +168,10 @@ fn sections(
         }
     }
     Ok(())
+}
+
+fn is_in_memory(dir: &std::path::Path) -> bool {
+    nix::sys::statfs::statfs(dir).is_ok_and(|fs| fs.filesystem_type() == nix::sys::statfs::TMPFS_MAGIC)
 }
 
 /// Prints progress to stderr, so that stdout contains only the results.

@@ -21,12 +21,6 @@ const FILE_BLOCKS: u64 = 1024;
 pub fn measure(args: &BenchArgs, report: &mut BenchReport, interrupt: &Interrupt) -> Result<(), HarnessError> {
     let parent = args.dir.clone().unwrap_or_else(std::env::temp_dir);
     let failed = |e: std::io::Error| HarnessError::new("machine limits", e);
-    if in_memory(&parent) {
-        report.note(format!(
-            "{} is an in-memory file system, where syncs are free; use --dir",
-            parent.display()
-        ));
-    }
     let syncs = sync_rate(&tempfile::tempfile_in(&parent).map_err(failed)?).map_err(failed)?;
     report.add_for(
         MeasuredSystem::Machine,
@@ -44,10 +38,6 @@ pub fn measure(args: &BenchArgs, report: &mut BenchReport, interrupt: &Interrupt
         interrupt.check()?;
     }
     Ok(())
-}
-
-fn in_memory(dir: &std::path::Path) -> bool {
-    nix::sys::statfs::statfs(dir).is_ok_and(|fs| fs.filesystem_type() == nix::sys::statfs::TMPFS_MAGIC)
 }
 
 fn sync_rate(file: &File) -> std::io::Result<f64> {

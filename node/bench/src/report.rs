@@ -151,10 +151,15 @@ impl BenchReport {
     }
 
     /// Warns immediately, and again with the results.
-    pub fn warn_of_development_build(&mut self, binary: &str) {
-        let warning = format!("{binary} is not fully optimized, so it is slower than a release; use `make build`");
+    pub fn warn(&mut self, warning: String) {
         crate::log_progress(&warning);
         self.note(warning);
+    }
+
+    pub fn warn_of_development_build(&mut self, binary: &str) {
+        self.warn(format!(
+            "{binary} is not fully optimized, so it is slower than a release; use `make build`"
+        ));
         self.development_build = true;
     }
 
