@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use chaos::harness::{HarnessError, Interrupt};
 use chaos::local_cluster::LocalCluster;
 use chaos::process::ProcessPause;
-use simulator::audit::{audit, AuditInput, AuditInvariant, HttpAuditSource};
+use simulator::audit::{audit, AuditFindings, AuditInput, AuditInvariant, HttpAuditSource};
 use simulator::drive::Endpoints;
 
 use crate::fleet::{BenchFleet, BenchLoad, FleetSpec};
@@ -252,18 +252,34 @@ fn verify_acknowledged(
     totals.acked += findings.acked;
     totals.lost += findings.count(AuditInvariant::AckedSurvive);
     totals.stored_twice += findings.count(AuditInvariant::StoredOnce);
+    report_violations(&findings, report);
+    Ok(())
+}
+
+fn report_violations(findings: &AuditFindings, report: &mut BenchReport) {
     for (fact, count) in &findings.counts {
         let example = findings.violations.iter().find(|violation| violation.fact == *fact);
         let example = example.map_or_else(String::new, |violation| format!(", e.g. {violation}"));
-        report.note(format!("failover: {fact} violated {count} times{example}"));
+        report.add_violation(format!("failover: {fact} violated {count} times{example}"));
     }
     report.add_lost(findings.count(AuditInvariant::AckedSurvive));
-    Ok(())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn every_violation_fails_the_benchmark() {
+        for fact in AuditInvariant::ALL {
+            let (mut findings, mut report) = (AuditFindings::default(), BenchReport::default());
+            report_violations(&findings, &mut report);
+            assert_eq!(report.exit_code(), 0);
+            findings.counts.insert(fact, 1);
+            report_violations(&findings, &mut report);
+            assert_eq!(report.exit_code(), 1, "{fact}");
+        }
+    }
 
     /// Rows: acknowledgement times, observed interval, longest gap.
     #[test]

@@ -65,7 +65,7 @@ pub enum BenchOutput {
 }
 
 /// Runs the benchmark, prints the results and returns the exit code: 0 on success, 1 if an acknowledged message was
-/// lost, 75 if a measurement failed.
+/// lost or the audit found another violation, 75 if a measurement failed.
 pub async fn run(args: BenchArgs, output: BenchOutput, launcher: &'static dyn ClusterLauncher) -> u8 {
     let result = match Interrupt::install() {
         Ok(interrupt) => tokio::task::spawn_blocking(move || bench(&args, output, launcher, &interrupt)).await,

@@ -98,6 +98,9 @@ pub struct BenchReport {
     notes: Vec<String>,
     /// Acknowledged messages that could not be read back. Must stay 0.
     acknowledged_lost: u64,
+    /// Whether an audit found any violation. The notes describe it.
+    #[serde(skip)]
+    has_violation: bool,
     /// Whether a measured binary is not fully optimized.
     pub development_build: bool,
 }
@@ -167,8 +170,13 @@ impl BenchReport {
         self.acknowledged_lost += count;
     }
 
+    pub fn add_violation(&mut self, description: String) {
+        self.note(description);
+        self.has_violation = true;
+    }
+
     pub fn exit_code(&self) -> u8 {
-        u8::from(self.acknowledged_lost > 0)
+        u8::from(self.acknowledged_lost > 0 || self.has_violation)
     }
 
     /// Prints the report as JSON.

@@ -9,7 +9,8 @@ const EXIT_CODES: &[(&str, &str)] = &[
     ),
     (
         "bench",
-        "0 success; 64 invalid command line; 75 the benchmark itself failed, which implies nothing about the cluster",
+        "0 success; 1 a guarantee was violated: messages were lost, duplicated or reordered; 64 invalid command \
+         line; 75 the benchmark itself failed, which implies nothing about the cluster",
     ),
     (
         "demo",
