@@ -29,11 +29,13 @@ fn drills_run_only_in_their_hours_and_on_a_healthy_cluster() {
     cluster.stop(3);
     once(&cluster, &[], "skipped: the cluster is unhealthy: node 3").unwrap();
     assert!(!dir.path("injected").exists() && dir.read("out/history.json").contains("node 3"));
+    assert!(dir.read("out/history.json").contains("; no drill has run yet"));
 
     cluster.start(3);
     eventually("a drill passes", DEADLINE, || once(&cluster, &[], "drill.toml: pass"));
     assert!(dir.path("injected").exists() && dir.path("out/run-1/junit.xml").exists());
     once(&cluster, &["--interval", "1d"], "skipped: the next drill is not due").unwrap();
+    assert!(dir.read("out/history.json").contains("; no drill has run since 2"));
 
     // Stopping the scheduler heals the running drill.
     dir.write_drill("5m", &SHORT_FAULT.replace("'1s'", "'5m'"));

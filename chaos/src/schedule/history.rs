@@ -89,6 +89,14 @@ impl ScheduleHistory {
         timestamps::parse(&self.entries.iter().rfind(|entry| entry.run.is_some())?.at)
     }
 
+    /// Tells how long drills have been skipped, which the exit code of a skip does not.
+    pub fn describe_last_run(&self) -> String {
+        match self.entries.iter().rfind(|entry| entry.run.is_some()) {
+            Some(entry) => format!("no drill has run since {}", entry.at),
+            None => "no drill has run yet".to_owned(),
+        }
+    }
+
     /// Never the number of an existing directory, which retention would later delete.
     pub fn next_run(&self) -> usize {
         let mut run = self.entries.iter().filter_map(|entry| entry.run).max().unwrap_or(0) + 1;

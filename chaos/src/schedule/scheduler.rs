@@ -156,6 +156,7 @@ impl<'a> DrillScheduler<'a> {
     }
 
     fn skip(&mut self, reason: String) -> Result<(), CliError> {
+        let reason = format!("{reason}; {}", self.history.describe_last_run());
         self.report(self.entry(None, ScheduleOutcome::Skipped, reason))
     }
 
