@@ -25,6 +25,8 @@ const FILE: &str = "capacity.json";
 const PAGE: &str = "report.html";
 /// The threshold of a search without a file.
 const LATENCY_P99: HumanDuration = HumanDuration::secs(1);
+/// Buffers can absorb the excess load of a shorter step.
+const RELIABLE_STEP_MIN: Duration = Duration::from_secs(30);
 
 #[derive(Args, Clone, Debug)]
 pub struct SimCapacityArgs {
@@ -120,6 +122,8 @@ pub fn run(args: &SimCapacityArgs, output: OutputMode) -> Result<u8, CliError> {
         precision: args.precision,
     });
     (search.name, search.grow, search.warnings) = (loaded.scenario.name.clone(), grow, loaded.notes());
+    let note = short_step_note(scenario.duration);
+    search.warnings.extend(note.clone());
     let save = |report: &CapacityReport| {
         out.write_json(FILE, report)
             .and_then(|()| out.write(PAGE, report.to_html().as_bytes()))
@@ -164,7 +168,19 @@ pub fn run(args: &SimCapacityArgs, output: OutputMode) -> Result<u8, CliError> {
     let report = search.report(interruption);
     save(&report)?;
     output.print(&json!(report), || print(&report, &out.file(PAGE)));
+    if let Some(note) = note.filter(|_| report.capacity.is_some()) {
+        output::warn(&format!("note: {note}"));
+    }
     Ok(report.verdict.exit_code())
+}
+
+fn short_step_note(step: Duration) -> Option<String> {
+    (step < RELIABLE_STEP_MIN).then(|| {
+        format!(
+            "steps of {step:?} can overstate the capacity, because buffers absorb the excess; confirm the result \
+             with --step-duration {RELIABLE_STEP_MIN:?} or more"
+        )
+    })
 }
 
 /// The limit that prevented a step from starting, if it was one.
@@ -228,4 +244,16 @@ fn print(report: &CapacityReport, file: &Path) {
     }
     output::line(&format!("report: {}", file.display()));
     output::line(&format!("verdict: {}: {}", report.verdict, report.reason));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_short_steps_get_a_note() {
+        let note = |secs| short_step_note(Duration::from_secs(secs));
+        assert!(note(29).is_some_and(|note| note.contains("--step-duration 30s")));
+        assert_eq!(note(30), None);
+    }
 }
