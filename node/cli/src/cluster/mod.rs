@@ -53,6 +53,7 @@ pub enum ClusterCommand {
              /tmp/hf\n\nNode i listens on base port + 10(i-1): MQTT +0, HTTP +1, peers +2,\n\
              WebSocket +3; over TLS MQTT +4, HTTPS +5, WebSocket +6;\n\
              for applications Kafka +7, AMQP +8, over TLS +9. Clients trust DIR/ca/ca.pem.\n\
+             PostgreSQL uses one more port outside these ten; see --base-port.\n\
              Without --detach, Ctrl-C stops the nodes."
     )]
     Up(up::UpArgs),

@@ -22,7 +22,7 @@ pub struct UpArgs {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=i64::from(NODES_MAX)))]
     pub nodes: Option<u16>,
     /// First port of a new cluster; node i uses ten ports starting at base + 10(i-1), and for PostgreSQL
-    /// 4000 + a tenth of its first port, if that is free [default: 18830]
+    /// 4000 + a tenth of its first port or, if that is taken, a free port from 2000 to 3999 [default: 18830]
     #[arg(long, value_name = "P", value_parser = clap::value_parser!(u16).range(1..))]
     pub base_port: Option<u16>,
     /// Number of shards of a new cluster; adding more needs a migration [default: 16]
