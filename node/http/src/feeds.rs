@@ -2,6 +2,7 @@
 //! offsets of consumer groups.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use actix_web::{web, HttpResponse};
@@ -29,6 +30,8 @@ use super::respond::{bad_param, number};
 
 /// Maximum long-poll time. The request's deadline also limits it.
 const WAIT_MAX: Duration = Duration::from_secs(30);
+/// How often a long poll checks whether the node is stopping.
+const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// Maximum stored size of the records in one response.
 const PAGE_BYTES: u64 = 1 << 20;
 
@@ -90,6 +93,10 @@ pub async fn read(context: HttpRequestContext, path: web::Path<(String, String)>
             return Err(HttpProblem::new(ProblemKind::Unauthenticated, detail));
         }
         page = context.client().feed_page((topic, shard), from, PAGE_BYTES, wait.min(WAIT_MAX)) => page?,
+        // The shards stop after the listeners, so this read still gets the offsets for the client's next request.
+        () = wait_until_stopping(&context.app.stopping), if !wait.is_zero() => {
+            context.client().feed_page((topic, shard), from, PAGE_BYTES, Duration::ZERO).await?
+        }
     };
     let missed = matches!(from, FeedStart::Number(from) if from < page.oldest);
     if page.from > page.upcoming {
@@ -123,6 +130,12 @@ pub async fn read(context: HttpRequestContext, path: web::Path<(String, String)>
         end: page.end,
         missed,
     }))
+}
+
+async fn wait_until_stopping(stopping: &AtomicBool) {
+    while !stopping.load(Ordering::Relaxed) {
+        tokio::time::sleep(STOP_CHECK_INTERVAL).await;
+    }
 }
 
 fn parse_start(text: &str) -> Result<FeedStart, HttpProblem> {

@@ -1,5 +1,6 @@
 //! Tests of responses when the cluster fails to answer. An unknown outcome is never reported as a failure.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use actors::id::ShardId;
@@ -128,6 +129,23 @@ async fn shutdown_waits_for_in_flight_requests() {
         edge.anonymous("GET", "/livez").send().await.is_err(),
         "the listener is closed"
     );
+}
+
+#[actix_web::test]
+async fn shutdown_ends_a_long_poll_with_an_empty_page() {
+    let edge = test_server();
+    edge.fake.has_empty_feeds.store(true, Ordering::Relaxed);
+    let request = edge
+        .request("GET", "/feeds/telemetry/0?wait=30s")
+        .header("X-Holdfast-Timeout-Ms", "10000");
+    let task = actix_web::rt::spawn(async move { send(request).await });
+    super::eventually("the request arrives", || {
+        edge.fake.was_feed_read.load(Ordering::Relaxed)
+    })
+    .await;
+    assert!(edge.server.stop(Duration::from_secs(5)).await);
+    let response = task.await.unwrap().expect(200);
+    assert_eq!(response.json()["items"], serde_json::json!([]));
 }
 
 #[actix_web::test]

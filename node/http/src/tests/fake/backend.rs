@@ -177,14 +177,19 @@ impl DeviceApi for FakeBackend {
     }
 }
 
-/// Feeds are disabled, so no consumer group exists and none can be created.
+/// Feeds are disabled or empty. No consumer group exists and none can be created.
 impl FeedApi for FakeBackend {
     fn has_feeds(&self) -> bool {
-        false
+        self.has_empty_feeds.load(Ordering::Relaxed)
     }
 
-    fn feed(&self, _: FeedQuery, _: usize) -> LocalBoxFuture<'_, Result<FeedPage, CallError>> {
-        unsupported()
+    fn feed(&self, query: FeedQuery, _: usize) -> LocalBoxFuture<'_, Result<FeedPage, CallError>> {
+        if !self.has_feeds() {
+            return unsupported();
+        }
+        self.was_feed_read.store(true, Ordering::Relaxed);
+        let wait = tokio::time::sleep(Duration::from_millis(query.wait_ms));
+        wait.map(|()| Ok(FeedPage::default())).boxed_local()
     }
 
     fn shard_of_group(&self, _: &FeedGroupKey) -> ShardId {

@@ -95,6 +95,10 @@ pub struct FakeBackend {
     pub upgrading: AtomicBool,
     /// The node has just started and has not caught up.
     pub behind: AtomicBool,
+    /// Enables feeds, which stay empty.
+    pub has_empty_feeds: AtomicBool,
+    /// A read of a feed has arrived.
+    pub was_feed_read: AtomicBool,
     pub access: watch::Sender<Arc<AccessControl>>,
     pub catalog: Mutex<Arc<Catalog>>,
     pub definitions: Mutex<Definitions>,
