@@ -8,6 +8,7 @@ mod set;
 mod tests;
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use actors::event_time::TimeSource;
 use actors::expr::{Expr, ExprDialect};
@@ -139,8 +140,8 @@ impl RetentionPolicy {
             })
     }
 
-    /// What its rollups will lack once the raw rows have expired, one sentence each.
-    fn rollup_warnings(&self) -> Vec<String> {
+    /// What its rollups will lack once the raw rows have expired, one sentence each. It replaces `old`.
+    fn rollup_warnings(&self, old: Option<&Self>) -> Vec<String> {
         let mut warnings = Vec::new();
         if self.rollups.values().any(|keep_ms| *keep_ms > self.keep_ms) {
             warnings.push(
@@ -149,7 +150,24 @@ impl RetentionPolicy {
                     .to_owned(),
             );
         }
+        // If no raw row has expired, a new width is computed from all of them.
+        if let Some(old) = old.filter(|old| old.keep_ms < FOREVER) {
+            let (removed, added) = (old.widths_not_in(self), self.widths_not_in(old));
+            if !removed.is_empty() && !added.is_empty() {
+                warnings.push(format!(
+                    "this change replaces the rollup width {removed} with {added}, and neither is complete for a day \
+                     that gets messages after some of its raw rows have expired; keep {removed} in the policy for \
+                     one more day"
+                ));
+            }
+        }
         warnings
+    }
+
+    /// The rollup widths that `other` lacks, such as `15m, 1h`.
+    fn widths_not_in(&self, other: &Self) -> String {
+        let widths = self.rollups.keys().filter(|width| !other.rollups.contains_key(*width));
+        Vec::from_iter(widths.map(|width| duration::show(Duration::from_millis(*width)))).join(", ")
     }
 
     fn expired_files(&self, manifest: &Manifest, now_ms: u64) -> ExpiryPreview {

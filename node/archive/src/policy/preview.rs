@@ -99,7 +99,7 @@ impl TenantArchive {
         Ok(PolicyPreview {
             expires,
             remains,
-            warnings: policy.rollup_warnings(),
+            warnings: policy.rollup_warnings(old.as_ref()),
             policy: policy.name,
             change,
         })

@@ -1,7 +1,5 @@
 //! Tests of policy selection, event times and validation.
 
-use std::time::Duration;
-
 use actors::time::Timestamp;
 use serde_json::{json, Value};
 
@@ -90,7 +88,27 @@ fn rollups_that_outlive_the_raw_rows_have_a_warning() {
         (json!({"keep": "7d"}), 0),
         (json!({"rollups": [{"every": "1h"}]}), 0),
     ] {
-        let warnings = policy("p", spec.clone()).unwrap().rollup_warnings();
+        let warnings = policy("p", spec.clone()).unwrap().rollup_warnings(None);
         assert_eq!(warnings.len(), expected, "{spec}");
+    }
+}
+
+#[test]
+fn replacing_a_width_in_one_edit_has_a_warning() {
+    let with_widths = |keep: &str, widths: &[&str]| {
+        let rollups = Vec::from_iter(widths.iter().map(|every| json!({"every": every})));
+        policy("p", json!({"keep": keep, "rollups": rollups})).unwrap()
+    };
+    for (keep, old, new, expected) in [
+        ("0s", vec!["1h", "1d"], vec!["15m", "1d"], true),
+        ("0s", vec!["1h"], vec!["15m", "1h"], false),
+        ("0s", vec!["15m", "1h"], vec!["15m"], false),
+        ("0s", vec!["1h"], vec!["60m"], false),
+        ("forever", vec!["1h"], vec!["15m"], false),
+    ] {
+        let warnings = with_widths(keep, &new).rollup_warnings(Some(&with_widths(keep, &old)));
+        let text = warnings.join("; ");
+        assert_eq!(text.contains("replaces the rollup width"), expected, "{old:?} {new:?}");
+        assert_eq!(text.contains("1h with 15m,"), expected, "{text}");
     }
 }
