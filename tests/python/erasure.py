@@ -67,7 +67,8 @@ def whole_device(cluster: ErasureCluster) -> None:
     assert values(cluster, "car-7") == [99]
     assert cluster.sql("SELECT \"sum\" FROM telemetry_1d WHERE device = 'car-7'") == [[99]]
     assert [item["device"] for item in cluster.request("GET", executions)["items"]] == ["car-70"]
-    cluster.run("erase", "verify", erasure)
+    report = cluster.run("erase", "verify", erasure)
+    assert "hash of the device id" in report and "holdfast enrollment delete" in report, report
     cluster.run("audit", "verify")
     cluster.assert_digests_agree()
 

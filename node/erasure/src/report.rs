@@ -163,6 +163,18 @@ impl ErasureService {
                     .to_owned()
             }
         });
+        if subject.messages.is_none() {
+            copies.push(
+                "The usage records keep a 64-bit hash of the device id for about 400 to 600 days after its last \
+                 activity."
+                    .to_owned(),
+            );
+            copies.push(
+                "An individual enrollment keeps the device id, its credentials and its initial twin. If the device has \
+                 one, run `holdfast enrollment delete REGISTRATION_ID --individual`."
+                    .to_owned(),
+            );
+        }
         copies.push(format!(
             "This erasure's record keeps the device ids and the condition for {RECORD_RETENTION_DAYS} days."
         ));
