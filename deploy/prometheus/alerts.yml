@@ -472,6 +472,19 @@ groups:
           summary: "This stamp lacks archived history of tenant {{ $labels.tenant }}"
           runbook: docs/operations.md#holdfastarchivehistoryincomplete
 
+      - alert: HoldfastArchiveTimesReplaced
+        # The series starts with the count of the first flush, which increase() alone would miss.
+        expr: |
+          sum by (job, tenant) (
+            increase(holdfast_archive_bad_time_total[1h]) > 0
+            or (holdfast_archive_bad_time_total > 0 unless holdfast_archive_bad_time_total offset 1h)
+          )
+        for: 0s
+        labels: { severity: ticket }
+        annotations:
+          summary: "Messages of tenant {{ $labels.tenant }} were archived at their arrival time instead of their own"
+          runbook: docs/operations.md#holdfastarchivetimesreplaced
+
       - alert: HoldfastSqlFailing
         # Invalid queries, and those that exceed a limit, are errors of the user.
         expr: sum by (job, instance) (increase(holdfast_sql_queries_total{outcome=~"unavailable|internal"}[10m])) > 0

@@ -530,3 +530,22 @@ tests:
             exp_annotations:
               summary: The latest restore point of holdfast is 7m 0s old
               runbook: docs/operations.md#holdfastbackupold
+
+  - name: replaced event times, also in the first flush
+    interval: 15s
+    input_series:
+      - series: 'holdfast_archive_bad_time_total{job="eu", tenant="acme"}'
+        values: '_x4 500x4'
+      - series: 'holdfast_archive_bad_time_total{job="eu", tenant="healthy"}'
+        values: '0x8'
+    alert_rule_test:
+      - eval_time: 30s
+        alertname: HoldfastArchiveTimesReplaced
+        exp_alerts: []
+      - eval_time: 90s
+        alertname: HoldfastArchiveTimesReplaced
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: eu, tenant: acme }
+            exp_annotations:
+              summary: Messages of tenant acme were archived at their arrival time instead of their own
+              runbook: docs/operations.md#holdfastarchivetimesreplaced

@@ -75,6 +75,10 @@ def edits(cluster: Stamp, _: Stamp) -> None:
     cluster.run("archive", "column", "pin", "debug")
     agree(cluster, "SELECT sum(debug) FROM telemetry", [[15]])
 
+    old = [{"body": {}, "device_time": "2020-01-01T00:00:00Z"}]
+    response = cluster.send("POST", "/api/v1/devices/room/telemetry/batch", old)
+    assert "archive.max_lateness" in response.headers["Holdfast-Warning"], response
+
     unsorted = sql(cluster, "SELECT * FROM telemetry")
     assert sql(cluster, "SELECT * FROM telemetry ORDER BY device, seq") == sorted(unsorted, key=lambda row: row[:2])
     # Changes outside the Raft log are audited through the node's buffer.

@@ -1,6 +1,7 @@
 //! Evaluates conditions and event times on a stored message. The archive and erasure must agree on both.
 
 use std::cell::OnceCell;
+use std::ops::RangeInclusive;
 
 use super::{component_of, lookup_in_component, parse_json, PayloadItem};
 use crate::device::TelemetryMessage;
@@ -10,6 +11,11 @@ use crate::time::Timestamp;
 
 /// How far a device's clock may be ahead.
 const EARLY_MS_MAX: u64 = 300_000;
+
+/// The event times that the archive uses for a message that was stored at `stored_at`.
+pub fn accepted_event_times(stored_at: Timestamp, lateness_ms_max: u64) -> RangeInclusive<Timestamp> {
+    stored_at.minus_millis(lateness_ms_max)..=stored_at.plus_millis(EARLY_MS_MAX)
+}
 
 /// Parses the payload only if an expression refers to it.
 pub struct MessageFields<'a> {
@@ -75,7 +81,7 @@ impl<'a> MessageFields<'a> {
             Err(TimeError::Missing) => self.device_time()?,
             time => time?,
         };
-        let accepted = stored_at.minus_millis(lateness_ms_max)..=stored_at.plus_millis(EARLY_MS_MAX);
+        let accepted = accepted_event_times(stored_at, lateness_ms_max);
         if time.is_none_or(|time| accepted.contains(&time)) {
             Ok(time)
         } else {

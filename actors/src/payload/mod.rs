@@ -23,7 +23,7 @@ use serde_json::Value as Json;
 
 pub use assignment::{standing_model, StandingAssignment};
 pub use decoder::{DecoderSet, DecoderSpec, PayloadDecoder};
-pub use fields::MessageFields;
+pub use fields::{accepted_event_times, MessageFields};
 pub(crate) use model::COMPONENT_PROPERTIES;
 pub use model::{component_of, lookup_in_component, telemetry_field, TenantSchemas};
 pub use protobuf::ProtobufSchema;

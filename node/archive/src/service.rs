@@ -132,6 +132,11 @@ impl Archive {
         self.context.settings.store.is_some()
     }
 
+    /// By how much an event time may precede the arrival. `None` if nothing is archived.
+    pub fn max_lateness(&self) -> Option<Duration> {
+        self.is_enabled().then_some(self.context.settings.max_lateness)
+    }
+
     pub fn worker(&self) -> &WorkerProgram {
         &self.context.settings.worker
     }

@@ -4,18 +4,22 @@
 //! the same result as the first request. Reusing a key for different messages is a client error.
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use actix_web::{web, HttpResponse};
 use actors::device::{check_telemetry, Command, CommandResponse, TelemetryMessage, WriteOrigin};
 use actors::id::{DeviceKey, TenantId};
+use actors::payload::accepted_event_times;
 use actors::ports::{CallError, CallReply};
+use actors::time::Timestamp;
+use actors::wire::duration;
 use actors::wire::receipt::Receipt;
 use base64::engine::general_purpose::STANDARD;
 use base64::Engine as _;
 use cluster::api::TelemetryQuery;
 use cluster::quota::{billable_messages, Meter, QuotaKind};
 use node_api::telemetry::{BatchItem, BatchOutcome, BatchStored, TelemetryStored};
+use node_base::clock::now;
 use node_base::rfc3339;
 use serde_json::value::RawValue;
 
@@ -96,7 +100,13 @@ pub(super) async fn record(
             _ => 1,
         },
     );
+    let services = context.app.config.data_services.as_ref();
+    let max_lateness = services.and_then(|it| it.archive.max_lateness());
+    let warning = max_lateness.and_then(|max| device_time_warning(&command, now(), max));
     let result = store(context, device, command).await;
+    if result.is_ok() {
+        super::warnings::set(context, warning.into_iter());
+    }
     if result.as_ref().err().is_none_or(crate::slos::is_server_failure) {
         meter.slis.record(
             cluster::slo::SloIndicator::Ingest,
@@ -107,13 +117,34 @@ pub(super) async fn record(
         );
     }
     let answer = result.as_ref().map(|reply| &reply.answer);
-    if let (Ok(CommandResponse::Telemetry { seq, .. }), Some(services)) = (answer, &context.app.config.data_services) {
+    if let (Ok(CommandResponse::Telemetry { seq, .. }), Some(services)) = (answer, services) {
         context
             .app
             .backlogs
             .push(&services.cluster, &meter, (device, *seq), started);
     }
     result
+}
+
+/// Reports the device times that the archive will not use. Times in payloads are not read, to keep ingestion cheap.
+fn device_time_warning(command: &Command, arrival: Timestamp, max_lateness: Duration) -> Option<String> {
+    let messages = match command {
+        Command::RecordTelemetry { telemetry, .. } => std::slice::from_ref(telemetry),
+        Command::RecordBatch { telemetry, .. } => telemetry.as_slice(),
+        _ => return None,
+    };
+    let accepted = accepted_event_times(arrival, max_lateness.as_millis() as u64);
+    let times = messages.iter().filter_map(|message| message.device_time);
+    let count = times.filter(|time| !accepted.contains(time)).count();
+    (count > 0).then(|| {
+        format!(
+            "the device time of {count} of {} messages is older than archive.max_lateness ({}) or in the future, so \
+             SQL and the archive use the arrival time instead; check the device's clock, or raise \
+             archive.max_lateness before you import history",
+            messages.len(),
+            duration::show(max_lateness)
+        )
+    })
 }
 
 async fn store(context: &HttpRequestContext, device: &DeviceKey, command: Command) -> Result<CallReply, HttpProblem> {
@@ -333,4 +364,34 @@ fn telemetry(text: &RawValue, key: Option<&str>, at: usize) -> Result<TelemetryM
     };
     check_telemetry(&telemetry).map_err(|refusal| refusal.to_string())?;
     Ok(telemetry)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn device_times_that_the_archive_replaces_have_a_warning() {
+        let (arrival, max_lateness) = (Timestamp(1_000_000), Duration::from_secs(10));
+        let warning = |command: Command| device_time_warning(&command, arrival, max_lateness);
+        let at = |time: Option<u64>| TelemetryMessage {
+            device_time: time.map(Timestamp),
+            ..TelemetryMessage::default()
+        };
+        let cases = [
+            (None, false),
+            (Some(990_000), false),
+            (Some(989_999), true),
+            (Some(1_300_000), false),
+            (Some(1_300_001), true),
+        ];
+        for (time, expected) in cases {
+            let (origin, telemetry) = (WriteOrigin::Operator, at(time));
+            let text = warning(Command::RecordTelemetry { origin, telemetry });
+            assert_eq!(text.is_some(), expected, "{time:?}");
+        }
+        let telemetry = Vec::from(cases.map(|(time, _)| at(time)));
+        let text = warning(Command::RecordBatch { telemetry, key: None }).unwrap();
+        assert!(text.contains("2 of 5 messages") && text.contains("(10s)"), "{text}");
+    }
 }
