@@ -121,6 +121,13 @@ def alarms_and_jobs(cluster: SqlCluster) -> None:
 
     eventually("an active alarm", lambda: has_alarm(90, "active"))
     eventually("a cleared alarm", lambda: has_alarm(20, "cleared"))
+    count = {"query": "SELECT count(*) FROM alarms"}
+    assert cluster.call("POST", "sql", count)["notices"] == []
+    for temperature in [90, 20] * 32:
+        cluster.send("pump-1", json.dumps({"temperature": temperature}).encode())
+    eventually("a notice", lambda: "last 32 cleared alarms" in str(cluster.call("POST", "sql", count)["notices"]))
+    cluster.run("alarm", "history")
+    assert "last 32 cleared alarms" in cluster.last_stderr, cluster.last_stderr
     cluster.call("POST", "jobs", {"name": "slower", "where": "tags.site = 'south'", "do": {"desired": {"every": 60}}})
     query = "SELECT job_name, device FROM job_executions ORDER BY 2"
     expected = [["slower", "pump-1"], ["slower", "pump-3"]]

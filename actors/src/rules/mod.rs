@@ -52,7 +52,7 @@ pub use request::{decide, RuleRequest};
 pub use rule_set::{RuleSet, Tables, TenantRules};
 pub use state::{
     DeadNotification, DeviceRuleState, MistimedCounts, NotificationOutcome, Pane, PendingNotification, RuleState,
-    RuleStateUpdate, RuleTimers,
+    RuleStateUpdate, RuleTimers, ENDED_ALARMS_MAX,
 };
 pub use table::LookupTable;
 pub use undecided::UndecidedCounter;

@@ -18,7 +18,7 @@ const PENDING_MAX: usize = 64;
 /// Maximum dead-lettered notifications per device; the oldest are evicted.
 const DEAD_MAX: usize = 32;
 /// Maximum ended alarms retained per device; the oldest are evicted.
-const ENDED_MAX: usize = 32;
+pub const ENDED_ALARMS_MAX: usize = 32;
 
 /// All rule state of one device. Stored in its own row.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -203,7 +203,7 @@ impl DeviceRuleState {
         let Event::AlarmChanged(changed) = event else {
             return None;
         };
-        let is_full = changed.is_retained && self.ended.len() >= ENDED_MAX;
+        let is_full = changed.is_retained && self.ended.len() >= ENDED_ALARMS_MAX;
         self.ended.first().filter(|_| is_full).cloned()
     }
 
@@ -272,7 +272,7 @@ impl DeviceRuleState {
 
     pub(crate) fn apply_alarm(&mut self, changed: &AlarmChanged) {
         if changed.is_retained {
-            if self.ended.len() >= ENDED_MAX {
+            if self.ended.len() >= ENDED_ALARMS_MAX {
                 self.ended.remove(0);
             }
             self.ended.push((changed.rule.clone(), changed.alarm.number));

@@ -1,5 +1,6 @@
 //! `holdfast alarm …`: lists, acknowledges, snoozes and clears the alarms that rules raise.
 
+use actors::rules::ENDED_ALARMS_MAX;
 use clap::{Args, Subcommand};
 use node_api::alarms::{AcknowledgeBody, AlarmParams, AlarmView, SnoozeBody};
 use serde_json::json;
@@ -102,6 +103,11 @@ pub async fn run(command: AlarmCommand, output: OutputMode) -> Result<(), CliErr
 }
 
 async fn list(args: AlarmListArgs, output: OutputMode, with_steps: bool) -> Result<(), CliError> {
+    let is_history = args
+        .state
+        .as_ref()
+        .is_some_and(|it| it.to_lowercase().contains("cleared"));
+    let is_filtered = args.rule.is_some() || args.severity.is_some() || args.from.is_some();
     let params = AlarmParams {
         state: args.state,
         severity: args.severity,
@@ -127,7 +133,19 @@ async fn list(args: AlarmListArgs, output: OutputMode, with_steps: bool) -> Resu
         output::table(&head, rows.collect());
         output::next_page(response.body.next.as_deref());
     });
+    if is_history && may_be_incomplete(&response.body.items, is_filtered) {
+        output::warn(&format!(
+            "note: each device retains only its last {ENDED_ALARMS_MAX} cleared alarms, over all rules, so older ones \
+             may be missing; route the changes feed elsewhere for a complete history"
+        ));
+    }
     Ok(())
+}
+
+/// Whether a device may have lost cleared alarms. A filter can hide the alarms that replaced them.
+fn may_be_incomplete(cleared: &[AlarmView], is_filtered: bool) -> bool {
+    let mut devices = cleared.chunk_by(|a, b| a.device == b.device);
+    is_filtered || devices.any(|alarms| alarms.len() >= ENDED_ALARMS_MAX)
 }
 
 fn row(view: &AlarmView, with_steps: bool) -> Vec<String> {
@@ -155,6 +173,20 @@ fn row(view: &AlarmView, with_steps: bool) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_full_or_filtered_history_may_be_incomplete() {
+        let alarm = json!({
+            "id": "hot:pump", "device": "pump", "rule": "hot", "number": 1, "severity": "critical", "state": "cleared",
+            "since": "T", "values": {}, "steps": [],
+        });
+        let alarm: AlarmView = serde_json::from_value(alarm).unwrap();
+        let mut cleared = vec![alarm; ENDED_ALARMS_MAX];
+        assert!(may_be_incomplete(&cleared, false));
+        cleared[0].device = "fan".to_owned();
+        assert!(!may_be_incomplete(&cleared, false));
+        assert!(may_be_incomplete(&[], true));
+    }
 
     #[test]
     fn row_shows_values_or_state_changes() {

@@ -12,6 +12,8 @@ use worker_protocol::sql::{RecordTable, RecordValue};
 
 const PAGE_DEVICES: u32 = 1000;
 const PAGE_TIMEOUT: Duration = Duration::from_secs(10);
+// The worker does not depend on `actors`.
+const _: () = assert!(worker_protocol::sql::CLEARED_ALARMS_MAX == actors::rules::ENDED_ALARMS_MAX);
 
 pub(crate) struct RecordCursor {
     tenant: TenantId,

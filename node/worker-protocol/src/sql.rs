@@ -245,6 +245,9 @@ pub enum RecordValue {
     Double(f64),
 }
 
+/// The cleared alarms that a device has at most in [`RecordTable::Alarms`].
+pub const CLEARED_ALARMS_MAX: usize = 32;
+
 /// `start` names the column with the start of the period.
 const fn usage_columns(start: &'static str) -> [(&'static str, RecordType); 16] {
     use RecordType::{Boolean, Double, Integer, Text, Time};

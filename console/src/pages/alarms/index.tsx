@@ -66,6 +66,7 @@ export function Alarms() {
           Refresh
         </button>
       </p>
+      {isCleared && <p className="notice">Each device retains only its last 32 cleared alarms, over all rules, so older ones may be missing.</p>}
       {alarms.more && (
         <p className="notice">
           Only {plural(alarms.rows.length, 'alarm')} are loaded, in the order of device ids. Filter by severity to find the most urgent ones.{' '}

@@ -39,6 +39,7 @@ pub struct TenantTables {
     telemetry: Option<TelemetryTable>,
     state: Vec<StateTable>,
     rollup_notices: Vec<String>,
+    alarm_notice: Option<String>,
 }
 
 impl TenantTables {
@@ -76,10 +77,19 @@ impl TenantTables {
                 table.discover_columns().await?;
             }
         }
+        let reads_alarms = statement.tables.contains(RecordTable::Alarms.name()) && !statement.is_describe;
+        let alarms = state
+            .iter_mut()
+            .find(|table| reads_alarms && table.kind == RecordTable::Alarms);
+        let alarm_notice = match alarms {
+            Some(table) => table.alarm_history_notice().await?,
+            None => None,
+        };
         Ok(Self {
             telemetry,
             state,
             rollup_notices,
+            alarm_notice,
         })
     }
 
@@ -120,7 +130,7 @@ impl TenantTables {
 
     pub fn notices(&self, statement: &ParsedStatement) -> Vec<String> {
         let Some(telemetry) = self.telemetry.as_ref().filter(|_| statement.reads_telemetry()) else {
-            return Vec::new();
+            return Vec::from_iter(self.alarm_notice.clone());
         };
         let mut notices = telemetry.column_notices(statement);
         if !telemetry.snapshot.has_archive {
@@ -128,6 +138,7 @@ impl TenantTables {
             notices.insert(0, notice.into());
         }
         notices.extend_from_slice(&self.rollup_notices);
+        notices.extend(self.alarm_notice.clone());
         notices
     }
 }

@@ -18,7 +18,7 @@ use worker_files::json::FieldExtractor;
 use worker_files::RowBuffer;
 use worker_protocol::row::MessageRow;
 use worker_protocol::schema::{FieldKey, TableSchema, COLUMNS_MAX, FIXED_COLUMNS};
-use worker_protocol::sql::{RecordTable, RecordType, RecordValue};
+use worker_protocol::sql::{RecordTable, RecordType, RecordValue, CLEARED_ALARMS_MAX};
 
 use super::stream::StreamSource;
 use super::{projection_or_all, query_schema};
@@ -70,11 +70,7 @@ impl StateTable {
         let mut pages = self.node.records(self.kind);
         while let Some(page) = pages.try_next().await? {
             count_fields(&page, &mut counts);
-            bytes += page
-                .iter()
-                .flatten()
-                .map(|value| size_of::<RecordValue>() + text(value).map_or(0, str::len))
-                .sum::<usize>();
+            bytes += page_bytes(&page);
             if bytes <= CACHE_BYTES_MAX {
                 cached.push(page);
             }
@@ -95,6 +91,27 @@ impl StateTable {
         self.cached_pages = (bytes <= CACHE_BYTES_MAX).then(|| Arc::new(cached));
         (self.twin_columns, self.has_all_columns) = (Arc::new(columns), true);
         Ok(true)
+    }
+
+    /// For `alarms`: a notice if a device may have lost cleared alarms. Notices precede the rows, so this reads ahead.
+    pub async fn alarm_history_notice(&mut self) -> Result<Option<String>> {
+        let (mut cached, mut bytes) = (Vec::new(), 0);
+        let mut pages = self.node.records(self.kind);
+        while let Some(page) = pages.try_next().await? {
+            if let Some(device) = device_with_full_history(&page) {
+                return Ok(Some(format!(
+                    "alarms has only the last {CLEARED_ALARMS_MAX} cleared alarms of each device, over all rules, and \
+                     at least one device ({device}) has reached that limit; route the changes feed elsewhere for a \
+                     complete history"
+                )));
+            }
+            bytes += page_bytes(&page);
+            if bytes <= CACHE_BYTES_MAX {
+                cached.push(page);
+            }
+        }
+        self.cached_pages = (bytes <= CACHE_BYTES_MAX).then(|| Arc::new(cached));
+        Ok(None)
     }
 
     fn to_batch(&self, page: &RecordPage, projection: &[usize]) -> Result<RecordBatch> {
@@ -173,6 +190,25 @@ impl TableProvider for StateTable {
         };
         Ok(source.into_plan())
     }
+}
+
+fn page_bytes(page: &RecordPage) -> usize {
+    let values = page.iter().flatten();
+    values
+        .map(|value| size_of::<RecordValue>() + text(value).map_or(0, str::len))
+        .sum()
+}
+
+/// The cleared alarms of a device are adjacent, and on one page.
+fn device_with_full_history(page: &RecordPage) -> Option<&str> {
+    let position = |name: &str| RecordTable::Alarms.columns().iter().position(|it| it.0 == name);
+    let (device, state) = (position("device")?, position("state")?);
+    let cleared = page.iter().filter(|row| text(&row[state]) == Some("cleared"));
+    let devices: Vec<&str> = cleared.filter_map(|row| text(&row[device])).collect();
+    let full = devices
+        .chunk_by(|a, b| a == b)
+        .find(|run| run.len() >= CLEARED_ALARMS_MAX)?;
+    Some(full[0])
 }
 
 fn count_fields(page: &RecordPage, counts: &mut FieldCounts) {
