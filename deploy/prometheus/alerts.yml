@@ -803,6 +803,19 @@ groups:
           summary: "Feed retention removed records before route {{ $labels.route }} delivered them"
           runbook: docs/operations.md#holdfastroutemissedrecords
 
+      - alert: HoldfastRouteRecordsUnevaluated
+        # A new route can skip its backlog before the first scrape, which increase() alone would miss.
+        expr: |
+          sum by (job, tenant, route) (
+            increase(holdfast_route_records_total{outcome="unevaluated"}[1h]) > 0
+            or (holdfast_route_records_total{outcome="unevaluated"} > 0 unless holdfast_route_records_total{outcome="unevaluated"} offset 1h)
+          )
+        for: 0s
+        labels: { severity: ticket }
+        annotations:
+          summary: "Route {{ $labels.route }} skipped records for which it could not evaluate its condition"
+          runbook: docs/operations.md#holdfastrouterecordsunevaluated
+
       - alert: HoldfastNotificationsFailing
         expr: sum by (job) (increase(holdfast_notices_total{outcome=~"failed|dead"}[10m])) > 0
         for: 15m

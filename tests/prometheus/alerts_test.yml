@@ -549,3 +549,22 @@ tests:
             exp_annotations:
               summary: Messages of tenant acme were archived at their arrival time instead of their own
               runbook: docs/operations.md#holdfastarchivetimesreplaced
+
+  - name: a route that cannot evaluate its condition
+    interval: 15s
+    input_series:
+      - series: 'holdfast_route_records_total{job="eu", tenant="acme", route="hot", outcome="unevaluated"}'
+        values: '0x3 2x4'
+      - series: 'holdfast_route_records_total{job="eu", tenant="acme", route="hot", outcome="sent"}'
+        values: '0+10x8'
+    alert_rule_test:
+      - eval_time: 30s
+        alertname: HoldfastRouteRecordsUnevaluated
+        exp_alerts: []
+      - eval_time: 90s
+        alertname: HoldfastRouteRecordsUnevaluated
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: eu, tenant: acme, route: hot }
+            exp_annotations:
+              summary: Route hot skipped records for which it could not evaluate its condition
+              runbook: docs/operations.md#holdfastrouterecordsunevaluated

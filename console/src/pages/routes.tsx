@@ -38,6 +38,7 @@ export function Routes() {
             { title: 'Destination', cell: (route) => route.to },
             { title: 'Lag', cell: ({ behind }) => figure(behind), isNumeric: true },
             { title: 'Missed', cell: ({ missed }) => figure(missed), isNumeric: true },
+            { title: 'Not evaluated', cell: ({ unevaluated }) => figure(unevaluated), isNumeric: true },
             { title: 'Dead letters', cell: ({ dead_letters }) => figure(dead_letters), isNumeric: true },
             { title: 'Last delivery', cell: ({ last_success_at }) => <RelativeTime at={last_success_at} /> },
           ]}

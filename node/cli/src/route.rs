@@ -87,6 +87,9 @@ pub async fn run(command: RouteCommand, output: OutputMode) -> Result<(), CliErr
                 ];
                 output::table(&head, response.body.items.iter().map(row).collect());
             });
+            for warning in response.body.items.iter().filter_map(unevaluated_warning) {
+                output::warning(&warning);
+            }
         }
         RouteCommand::Show(one) => {
             let response = client(&one.target)?.get_route(&one.name).await?;
@@ -102,6 +105,15 @@ pub async fn run(command: RouteCommand, output: OutputMode) -> Result<(), CliErr
         }
     }
     Ok(())
+}
+
+fn unevaluated_warning(route: &RouteView) -> Option<String> {
+    let count = route.unevaluated.filter(|count| *count > 0)?;
+    Some(format!(
+        "route {} has skipped {count} records so far because its `where` could not be evaluated; if a number arrives \
+         as text, use CAST",
+        route.name
+    ))
 }
 
 fn row(route: &RouteView) -> Vec<String> {
@@ -130,7 +142,11 @@ mod tests {
             "dead_letters": 2, "last_success_at": null, "last_error": "the server returned 500",
             "from": "end", "updated_at": "2026-03-01T08:00:00.000Z", "by": "config",
         });
-        let route: RouteView = serde_json::from_value(route).unwrap();
+        let mut route: RouteView = serde_json::from_value(route).unwrap();
+        for (unevaluated, has_warning) in [(None, false), (Some(0), false), (Some(4), true)] {
+            route.unevaluated = unevaluated;
+            assert_eq!(unevaluated_warning(&route).is_some(), has_warning);
+        }
         assert_eq!(
             row(&route),
             [
