@@ -50,8 +50,9 @@ pub use erasure::{
     PurgeStatus, ReplicaFindings, ReplicaSection, StoredIdentities,
 };
 pub use feed::{
-    partition_lag, ConditionalCommit, FeedCursor, FeedGroup, FeedGroupKey, FeedPage, FeedPartition, FeedQuery, FeedRun,
-    FeedStart, CURSOR_METADATA_BYTES_MAX, FEED_GAP_MIN, FEED_GROUPS_MAX, GROUP_NAME_BYTES_MAX, ROUTE_GROUP_PREFIX,
+    expired_records, partition_lag, ConditionalCommit, FeedCursor, FeedGroup, FeedGroupKey, FeedPage, FeedPartition,
+    FeedQuery, FeedRun, FeedStart, CURSOR_METADATA_BYTES_MAX, FEED_GAP_MIN, FEED_GROUPS_MAX, GROUP_NAME_BYTES_MAX,
+    ROUTE_GROUP_PREFIX,
 };
 pub use job_executions::{JobExecutionEntry, JobExecutionPage, JobExecutionQuery};
 pub use live::{LiveEntry, LiveItem, LivePage, LiveQuery, WatchFilter};

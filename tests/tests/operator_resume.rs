@@ -204,6 +204,10 @@ fn restores_of_one_backup_report_what_they_undo_and_reuse_no_number() {
             .iter()
             .map(|cursor| cursor["behind"].as_u64().unwrap());
         assert_eq!(lags.sum::<u64>(), 2);
+        assert!(
+            cursors.as_array().unwrap().iter().all(|it| it["expired"] == 0),
+            "{cursors}"
+        );
         let nodes = [1, 2, 3].map(|id| fleet.http(id));
         let metric = |name: &str| -> f64 {
             let series = format!(r#"holdfast_consumer_group_{name}{{tenant="default",group="billing","#);

@@ -107,8 +107,8 @@ const DOCUMENTS: [(&str, &str); 38] = [
     ("/api/v1/audit?limit=1000&kind=changed", "acme"),
 ];
 
-/// Time-dependent fields: connections, quota usage, log positions, and lag, which shrinks as feeds expire.
-const VOLATILE_FIELDS: [&str; 4] = ["connection", "use", "as_of", "behind"];
+/// Time-dependent fields: connections, quota usage, log positions, and lag, which changes as feeds expire.
+const VOLATILE_FIELDS: [&str; 5] = ["connection", "use", "as_of", "behind", "expired"];
 
 /// Documents that a restore leaves unchanged. In the others, counters continue beyond those of the original cluster.
 const RESTORED_UNCHANGED: [&str; 8] = [

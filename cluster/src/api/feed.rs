@@ -117,6 +117,17 @@ pub async fn partition_lag<E, F: std::future::Future<Output = Result<FeedPage, E
     Some(page.end.saturating_sub(page.from))
 }
 
+/// The number of records from `next` on that retention has deleted. They are indistinguishable from the gap that a
+/// restore leaves, so the count is capped in a restored cluster.
+pub fn expired_records(next: u64, oldest: u64, has_gaps: bool) -> u64 {
+    let distance = oldest.saturating_sub(next);
+    if has_gaps {
+        distance.min(FEED_GAP_MIN)
+    } else {
+        distance
+    }
+}
+
 /// A partition: one topic in one shard, within the group's tenant.
 pub type FeedPartition = (FeedTopic, ShardId);
 

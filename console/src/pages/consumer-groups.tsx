@@ -13,6 +13,9 @@ const PATH = '/api/v1/groups';
 
 const lagOf = (cursors: ConsumerGroup['cursors']) => (cursors.every(({ behind }) => typeof behind === 'number') ? count(cursors.reduce((sum, { behind }) => sum + (behind ?? 0), 0)) : 'unknown');
 
+/** Unread records that retention has deleted. */
+const expiredOf = (cursors: ConsumerGroup['cursors']) => (cursors.every(({ expired }) => typeof expired === 'number') ? count(cursors.reduce((sum, { expired }) => sum + (expired ?? 0), 0)) : 'unknown');
+
 export function ConsumerGroups() {
   const list = useQuery<Page<ConsumerGroup>>({ path: PATH }, 5_000);
   const [name] = useQueryParam('group');
@@ -30,6 +33,7 @@ export function ConsumerGroups() {
           { title: 'Topics', cell: ({ cursors }) => [...new Set(cursors.map(({ topic }) => topic))].join(', ') },
           { title: 'Last commit', cell: ({ at }) => <RelativeTime at={at} /> },
           { title: 'Lag (records)', cell: ({ cursors }) => lagOf(cursors), isNumeric: true },
+          { title: 'Expired unread', cell: ({ cursors }) => expiredOf(cursors), isNumeric: true },
         ]}
       />
       {selected && <Partitions key={selected.name} group={selected} refresh={list.refresh} />}
@@ -69,6 +73,7 @@ function Partitions({ group: { name, cursors }, refresh }: { group: ConsumerGrou
           { title: 'Partition', cell: ({ shard }) => shard, isNumeric: true },
           { title: 'Next offset', cell: ({ next }) => count(next), isNumeric: true },
           { title: 'Lag', cell: (cursor) => lagOf([cursor]), isNumeric: true },
+          { title: 'Expired unread', cell: (cursor) => expiredOf([cursor]), isNumeric: true },
           { title: 'Relative lag', cell: ({ behind }) => <meter max={most} value={behind ?? 0} aria-hidden="true" /> },
         ]}
       />

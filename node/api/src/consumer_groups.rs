@@ -14,6 +14,9 @@ pub struct CursorView {
     pub next: u64,
     /// Consumer lag in records; null if the shard did not respond.
     pub behind: Option<u64>,
+    /// Unread records that retention has deleted, at most 65,536 in a restored cluster; null if the shard did not
+    /// respond.
+    pub expired: Option<u64>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
@@ -50,5 +53,10 @@ impl GroupView {
     /// Returns the lag in records over all partitions, or `None` if a shard did not respond.
     pub fn lag(&self) -> Option<u64> {
         self.cursors.iter().map(|cursor| cursor.behind).sum()
+    }
+
+    /// Returns the unread records that retention has deleted, or `None` if a shard did not respond.
+    pub fn expired(&self) -> Option<u64> {
+        self.cursors.iter().map(|cursor| cursor.expired).sum()
     }
 }

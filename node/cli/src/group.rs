@@ -53,8 +53,11 @@ pub async fn run(command: GroupCommand, output: OutputMode) -> Result<(), CliErr
             let groups = client(&target)?.list_consumer_groups().await?;
             output.print(&groups.raw, || {
                 let rows = groups.body.items.iter().map(group_row);
-                output::table(&["GROUP", "LAST SEEN", "LAG"], rows.collect());
+                output::table(&["GROUP", "LAST SEEN", "LAG", "EXPIRED"], rows.collect());
             });
+            for warning in groups.body.items.iter().filter_map(expiry_warning) {
+                output::warning(&warning);
+            }
             return Ok(());
         }
         GroupCommand::Delete(one) => {
@@ -77,8 +80,11 @@ pub async fn run(command: GroupCommand, output: OutputMode) -> Result<(), CliErr
     };
     output.print(&group.raw, || {
         let rows = group.body.cursors.iter().map(cursor_row);
-        output::table(&["TOPIC", "SHARD", "NEXT OFFSET", "LAG"], rows.collect());
+        output::table(&["TOPIC", "SHARD", "NEXT OFFSET", "LAG", "EXPIRED"], rows.collect());
     });
+    if let Some(warning) = expiry_warning(&group.body) {
+        output::warning(&warning);
+    }
     Ok(())
 }
 
@@ -87,8 +93,23 @@ pub(super) fn format_lag(records: Option<u64>) -> String {
     records.map_or_else(|| "?".to_owned(), |records| records.to_string())
 }
 
+fn expiry_warning(group: &GroupView) -> Option<String> {
+    let expired: u64 = group.cursors.iter().filter_map(|cursor| cursor.expired).sum();
+    (expired > 0).then(|| {
+        format!(
+            "retention deleted {expired} records before group {} read them",
+            group.name
+        )
+    })
+}
+
 fn group_row(group: &GroupView) -> Vec<String> {
-    vec![group.name.clone(), group.at.clone(), format_lag(group.lag())]
+    vec![
+        group.name.clone(),
+        group.at.clone(),
+        format_lag(group.lag()),
+        format_lag(group.expired()),
+    ]
 }
 
 fn cursor_row(cursor: &CursorView) -> Vec<String> {
@@ -97,5 +118,23 @@ fn cursor_row(cursor: &CursorView) -> Vec<String> {
         cursor.shard.to_string(),
         cursor.next.to_string(),
         format_lag(cursor.behind),
+        format_lag(cursor.expired),
     ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn expired_records_are_shown_apart_from_the_lag() {
+        for (expired, cell, has_warning) in [(Some(7), "7", true), (Some(0), "0", false), (None, "?", false)] {
+            let cursor = json!({ "topic": "telemetry", "shard": 0, "next": 3, "behind": 9, "expired": expired });
+            let group = json!({ "name": "billing", "at": "T", "cursors": [cursor] });
+            let group: GroupView = serde_json::from_value(group).unwrap();
+            assert_eq!(group_row(&group), ["billing", "T", "9", cell]);
+            assert_eq!(cursor_row(&group.cursors[0]), ["telemetry", "0", "3", "9", cell]);
+            assert_eq!(expiry_warning(&group).is_some(), has_warning);
+        }
+    }
 }

@@ -17,7 +17,7 @@ use node_routes::{dead_letter_client, lifecycle};
 use super::body::{HttpRequestBody, JSON};
 use super::context::HttpRequestContext;
 use super::definitions::{all, find, or_skip, tagged, writer, ConditionHeaders};
-use super::feeds::{ends, EffectiveEndOffsets};
+use super::feeds::{lags, CursorLags};
 use super::problem::{AccessKind, HttpProblem, ProblemKind};
 
 #[utoipa::path(get, path = "/api/v1/routes", tag = "feeds", operation_id = "listRoutes",
@@ -28,11 +28,11 @@ pub async fn list(context: HttpRequestContext) -> Result<HttpResponse, HttpProbl
     if !routes.is_empty() {
         let groups = context.app.backend.feed_groups(context.tenant, context.remaining());
         let groups: BTreeMap<_, _> = context.finish(groups, AccessKind::Read).await?.into_iter().collect();
-        let ends = ends(&context, groups.values().flat_map(|group| &group.cursors)).await;
+        let lags = lags(&context, groups.values().flat_map(|group| &group.cursors)).await;
         let totals = dead_letter_client::totals(context.client()).await;
         for stored in &routes {
             let group = groups.get(&definition::group(context.tenant, &stored.name));
-            items.extend(or_skip(view(stored, group, &ends, totals.as_ref())));
+            items.extend(or_skip(view(stored, group, &lags, totals.as_ref())));
         }
     }
     Ok(HttpResponse::Ok().json(RouteList { items }))
@@ -53,9 +53,9 @@ async fn show(
     let group = definition::group(context.tenant, &stored.name);
     let group = context.app.backend.feed_group(group, context.remaining());
     let group = context.finish(group, AccessKind::Read).await?;
-    let ends = ends(context, group.iter().flat_map(|group| &group.cursors)).await;
+    let lags = lags(context, group.iter().flat_map(|group| &group.cursors)).await;
     let totals = dead_letter_client::totals(context.client()).await;
-    Ok(tagged(stored).json(view(stored, group.as_ref(), &ends, totals.as_ref())?))
+    Ok(tagged(stored).json(view(stored, group.as_ref(), &lags, totals.as_ref())?))
 }
 
 #[utoipa::path(put, path = "/api/v1/routes/{name}", tag = "feeds", operation_id = "putRoute",
@@ -101,7 +101,7 @@ pub async fn delete(context: HttpRequestContext, name: web::Path<String>) -> Res
 fn view(
     stored: &StoredDefinition<ParsedRoute>,
     group: Option<&FeedGroup>,
-    ends: &EffectiveEndOffsets,
+    lags: &CursorLags,
     dead_letters: Option<&BTreeMap<String, (u64, u64)>>,
 ) -> Result<RouteView, UnreadableDefinition> {
     let (dead_letters, dead_letters_dropped) = dead_letters
@@ -112,7 +112,7 @@ fn view(
     let parts: Vec<_> = parts.filter(|((topic, _), _)| topic.name() == route.feed).collect();
     let lag = parts
         .iter()
-        .map(|(part, cursor)| Some(ends.get(&(**part, cursor.next))?.saturating_sub(cursor.next)));
+        .map(|(part, cursor)| lags.get(&(**part, cursor.next)).map(|lag| lag.behind));
     let mut stats = RouteDeliveryStats::default();
     parts
         .iter()

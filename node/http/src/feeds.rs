@@ -11,7 +11,7 @@ use actors::id::{ShardId, ShardMap};
 use actors::level::Level;
 use actors::wire::duration;
 use cluster::api::{
-    partition_lag, FeedCursor, FeedGroup, FeedGroupKey, FeedPartition, FeedStart, GROUP_NAME_BYTES_MAX,
+    expired_records, partition_lag, FeedCursor, FeedGroup, FeedGroupKey, FeedPartition, FeedStart, GROUP_NAME_BYTES_MAX,
 };
 use cluster::catalog::DefinitionKind;
 use futures::future::try_join_all;
@@ -185,10 +185,10 @@ pub async fn list_groups(context: HttpRequestContext) -> Result<HttpResponse, Ht
         .feed_groups(context.tenant, context.remaining())
         .await;
     let groups = groups.map_err(|error| HttpProblem::of_call(error, AccessKind::Read))?;
-    let ends = ends(&context, groups.iter().flat_map(|(_, group)| &group.cursors)).await;
+    let lags = lags(&context, groups.iter().flat_map(|(_, group)| &group.cursors)).await;
     let items = groups
         .into_iter()
-        .map(|(key, group)| view(key.name, &group, &ends))
+        .map(|(key, group)| view(key.name, &group, &lags))
         .collect();
     Ok(HttpResponse::Ok().json(ConsumerGroupListView { items }))
 }
@@ -199,8 +199,8 @@ pub async fn list_groups(context: HttpRequestContext) -> Result<HttpResponse, Ht
         (status = 404, description = "There is no such group")))]
 pub async fn get_group(context: HttpRequestContext, name: web::Path<String>) -> Result<HttpResponse, HttpProblem> {
     let (key, group) = find(&context, name.into_inner()).await?;
-    let ends = ends(&context, group.cursors.iter()).await;
-    Ok(HttpResponse::Ok().json(view(key.name, &group, &ends)))
+    let lags = lags(&context, group.cursors.iter()).await;
+    Ok(HttpResponse::Ok().json(view(key.name, &group, &lags)))
 }
 
 #[utoipa::path(post, path = "/api/v1/groups/{name}/cursors", tag = "feeds", operation_id = "moveConsumerGroup",
@@ -302,8 +302,8 @@ pub async fn move_group(
         );
     }
     let (key, group) = find(&context, key.name).await?;
-    let ends = ends(&context, group.cursors.iter()).await;
-    Ok(HttpResponse::Ok().json(view(key.name, &group, &ends)))
+    let lags = lags(&context, group.cursors.iter()).await;
+    Ok(HttpResponse::Ok().json(view(key.name, &group, &lags)))
 }
 
 #[utoipa::path(delete, path = "/api/v1/groups/{name}", tag = "feeds", operation_id = "deleteConsumerGroup",
@@ -369,44 +369,60 @@ async fn find(context: &HttpRequestContext, name: String) -> Result<(FeedGroupKe
     Ok((key, group.ok_or_else(missing)?))
 }
 
-/// Maps a partition and an offset to that offset plus the number of records after it. This is the partition's end
-/// offset, minus the gaps left by restores.
-pub(super) type EffectiveEndOffsets = BTreeMap<(FeedPartition, u64), u64>;
+/// In records.
+pub(super) struct CursorLag {
+    pub behind: u64,
+    pub expired: u64,
+}
 
-pub(super) async fn ends<'a>(
+/// By partition and offset. The partitions of a shard that did not respond are missing.
+pub(super) type CursorLags = BTreeMap<(FeedPartition, u64), CursorLag>;
+
+pub(super) async fn lags<'a>(
     context: &HttpRequestContext,
     cursors: impl Iterator<Item = (&'a FeedPartition, &'a FeedCursor)>,
-) -> EffectiveEndOffsets {
+) -> CursorLags {
     let mut offsets: BTreeMap<FeedPartition, Vec<u64>> = BTreeMap::new();
     cursors.for_each(|(part, cursor)| offsets.entry(*part).or_default().push(cursor.next));
     let has_gaps = context.app.backend.may_have_feed_gaps();
     let requests = offsets.into_iter().map(|(part, offsets)| async move {
-        let end = context
+        let page = context
             .client()
             .feed_page(part, FeedStart::End, 0, Duration::ZERO)
             .await
-            .ok()?
-            .end;
-        let mut ends = Vec::new();
+            .ok()?;
+        let (mut oldest, end) = (page.oldest, page.end);
+        if offsets.iter().any(|next| *next < oldest) {
+            // Like the read of a consumer, this one also asks the other replicas, which may retain more.
+            let page = context
+                .client()
+                .feed_page(part, FeedStart::Oldest, 0, Duration::ZERO)
+                .await;
+            oldest = page.map_or(oldest, |page| page.oldest);
+        }
+        let mut lags = Vec::new();
         for next in offsets {
             let read = |from| context.client().feed_page(part, from, 0, Duration::ZERO);
-            let lag = partition_lag((next, end), has_gaps, read).await?;
-            ends.push(((part, next), next + lag));
+            let behind = partition_lag((next, end), has_gaps, read).await?;
+            let expired = expired_records(next, oldest, has_gaps);
+            lags.push(((part, next), CursorLag { behind, expired }));
         }
-        Some(ends)
+        Some(lags)
     });
-    let ends = futures::future::join_all(requests).await;
-    ends.into_iter().flatten().flatten().collect()
+    let lags = futures::future::join_all(requests).await;
+    lags.into_iter().flatten().flatten().collect()
 }
 
-fn view(name: String, group: &FeedGroup, ends: &EffectiveEndOffsets) -> GroupView {
-    let cursor = |(part, cursor): (&FeedPartition, &FeedCursor)| CursorView {
-        topic: part.0.name().to_owned(),
-        shard: part.1 .0,
-        next: cursor.next,
-        behind: ends
-            .get(&(*part, cursor.next))
-            .map(|end| end.saturating_sub(cursor.next)),
+fn view(name: String, group: &FeedGroup, lags: &CursorLags) -> GroupView {
+    let cursor = |(part, cursor): (&FeedPartition, &FeedCursor)| {
+        let lag = lags.get(&(*part, cursor.next));
+        CursorView {
+            topic: part.0.name().to_owned(),
+            shard: part.1 .0,
+            next: cursor.next,
+            behind: lag.map(|lag| lag.behind),
+            expired: lag.map(|lag| lag.expired),
+        }
     };
     GroupView {
         name,

@@ -7,7 +7,7 @@ use actors::id::{ShardId, ShardMap};
 use actors::ports::CallError;
 
 use crate::active_consumers::{ActiveConsumers, ConsumerPosition};
-use crate::api::{partition_lag, FeedGroupKey, FeedPage, FeedPartition, FeedQuery, FeedStart, FEED_GAP_MIN};
+use crate::api::{expired_records, partition_lag, FeedGroupKey, FeedPage, FeedPartition, FeedQuery, FeedStart};
 use crate::handle::Cluster;
 
 /// The next offset of each group in each of its partitions; `None`: it has committed none.
@@ -47,7 +47,7 @@ impl Cluster {
                 if let Some(lag) = partition_lag((next, page.end), has_gaps, read).await {
                     let sum = sums.entry(topic).or_default();
                     sum.0 += lag;
-                    sum.1 += expired(next, page.oldest, has_gaps);
+                    sum.1 += expired_records(next, page.oldest, has_gaps);
                 }
             }
             lags.extend(sums.into_iter().map(|(topic, (records, expired))| ConsumerLag {
@@ -148,22 +148,12 @@ fn position((feed, shard): (FeedId, ShardId), from: FeedStart) -> FeedQuery {
     }
 }
 
-/// Deleted records are indistinguishable from the gap that a restore leaves, so the count is capped in a restored
-/// cluster.
-fn expired(next: u64, oldest: u64, has_gaps: bool) -> u64 {
-    let distance = oldest.saturating_sub(next);
-    if has_gaps {
-        distance.min(FEED_GAP_MIN)
-    } else {
-        distance
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use actors::id::TenantId;
 
     use super::*;
+    use crate::api::FEED_GAP_MIN;
 
     #[test]
     fn active_consumers_add_to_the_committed_offsets_until_they_leave() {
@@ -190,9 +180,9 @@ mod tests {
 
     #[test]
     fn records_between_the_offset_and_the_oldest_record_are_expired() {
-        assert_eq!(expired(5, 0, false), 0);
-        assert_eq!(expired(2, 6, false), 4);
-        assert_eq!(expired(2, 6, true), 4);
-        assert_eq!(expired(2, 1 << 50, true), FEED_GAP_MIN);
+        assert_eq!(expired_records(5, 0, false), 0);
+        assert_eq!(expired_records(2, 6, false), 4);
+        assert_eq!(expired_records(2, 6, true), 4);
+        assert_eq!(expired_records(2, 1 << 50, true), FEED_GAP_MIN);
     }
 }
