@@ -13,7 +13,7 @@ use crate::sums::RunningStats;
 use crate::time::Timestamp;
 
 /// Maximum pending notifications per device. When full, a new notification replaces the newest one of the same rule and
-/// action.
+/// action or, if there is none, the newest of any rule.
 const PENDING_MAX: usize = 64;
 /// Maximum dead-lettered notifications per device; the oldest are evicted.
 const DEAD_MAX: usize = 32;
