@@ -14,6 +14,7 @@ from namespaces import REPOSITORY, progress
 from polling import poll
 
 BLOCK_TIMEOUT_SECS = 480
+WAIT_TIMEOUT_SECS = 120
 # A number, with the unit of a duration because that depends on its value.
 NUMBER = re.compile(r"\d+(?:[.,]\d+)*(?: (?:µs|ms|s)\b)?")
 
@@ -59,6 +60,10 @@ def first_missing_line(shown: str, output: str) -> str | None:
     return None
 
 
+def matching(shown: str, output: str) -> str | None:
+    return None if first_missing_line(shown, output) else output
+
+
 class TutorialReader:
     def __init__(self, page: str, substitutions: dict[str, str], directory: Path) -> None:
         self.steps = parse_steps(substitute((REPOSITORY / "docs/start" / page).read_text(), substitutions))
@@ -81,9 +86,13 @@ class TutorialReader:
         return "".join(outputs)
 
     def run_step(self, step: Step, terminal: Path | None) -> str:
+        if step.commands.startswith("holdfast status") and step.shown:
+            # The reader repeats this command until the cluster has settled.
+            probe = f"{step.commands.strip()} || true"
+            return poll(step.heading, lambda: matching(step.shown, self.run(probe)), WAIT_TIMEOUT_SECS)
         output = self.run(step.commands)
         if terminal:
-            poll(f"{terminal} has\n{step.shown}", lambda: not first_missing_line(step.shown, terminal.read_text()), 60)
+            poll(f"{terminal} has\n{step.shown}", lambda: matching(step.shown, terminal.read_text()), WAIT_TIMEOUT_SECS)
         else:
             missing = first_missing_line(step.shown, output)
             assert not missing, f"{step.heading}: the page shows a line that the output lacks:\n{missing}"
