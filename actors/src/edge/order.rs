@@ -85,6 +85,8 @@ pub struct RuleOrder {
     pub replay: Option<OrderedReplay>,
     /// For a rule with a hold: since when `raise` has been true in consecutive messages, up to the newest reading.
     pub unbroken_since: Option<Timestamp>,
+    /// For a rule with a hold: the times of the forgotten readings in which `raise` was false, in order.
+    pub breaks: Vec<Timestamp>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -93,7 +95,8 @@ pub struct OrderedReading {
     /// By the rule's clock: the event time, or the time on the edge.
     pub at: Timestamp,
     pub received_at: Timestamp,
-    /// For a rule without a window: `raise` and `clear`.
+    /// For a rule without a window: `raise` and `clear`. With a full `last` window: whether an alarm was open after
+    /// the evaluation on arrival.
     pub outcome: (Option<bool>, bool),
     /// For a rule with a window: the inputs of its aggregates.
     pub values: Vec<Option<f64>>,

@@ -241,6 +241,33 @@ fn an_earlier_alarm_does_not_displace_a_pending_one() {
 }
 
 #[test]
+fn a_long_excursion_in_a_last_window_is_not_announced_as_cleared() {
+    for count in [7, 15, 16, 22, 40] {
+        let mut upstream = Upstream::new(r#"{"window":{"last":2},"raise":"avg(body.t) > 80","hold":"15s"}"#);
+        let readings = [vec!["95"; 12], vec!["H95"; count]].concat().join(" ");
+        upstream.upload(&readings, EdgeClock::Right, true);
+        assert_eq!(upstream.outcome(), (0, ACTIVE), "{count}");
+    }
+}
+
+#[test]
+fn forgotten_readings_do_not_count_towards_a_hold() {
+    let last = r#"{"window":{"last":2},"raise":"avg(body.t) > 80","hold":"60s"}"#;
+    for rule in [r#"{"raise":"body.t > 80","hold":"60s"}"#, last] {
+        for repeated in ["H95 H95 H20 H20", "H20 H20 H20", "95 H20 H95 H20"] {
+            for count in [2, 9, 30] {
+                for (start, cleared) in [("95 95", 0), ("95 95 95 95 95 95 95 95 95", 1)] {
+                    let readings = format!("{start} H20 H20 {} H20", vec![repeated; count].join(" "));
+                    let mut upstream = Upstream::new(rule);
+                    upstream.upload(&readings, EdgeClock::Right, true);
+                    assert_eq!(upstream.outcome(), (cleared, None), "{rule} {readings}");
+                }
+            }
+        }
+    }
+}
+
+#[test]
 fn a_hold_may_span_more_readings_than_a_rule_remembers() {
     for (repeated, end, expected) in [
         ("H95", "H95", (0, ACTIVE)),

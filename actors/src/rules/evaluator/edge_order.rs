@@ -18,6 +18,7 @@ use crate::time::Timestamp;
 /// Rules per device whose readings are ordered. Further rules use the order of arrival.
 const ORDERED_RULES_MAX: usize = 64;
 pub(super) const RECENT_READINGS_MAX: usize = 16;
+const BREAKS_MAX: usize = 64;
 /// The range of the interval at which a rule checks whether the edge has uploaded its backlog.
 const RECHECK_MS_MIN: u64 = 500;
 const RECHECK_MS_MAX: u64 = 60_000;
@@ -66,9 +67,24 @@ impl RuleOrder {
         let Some(index) = redundant.or(is_full.then_some(0)) else {
             return;
         };
-        self.recent.remove(index);
+        let forgotten = self.recent.remove(index);
+        if redundant.is_none() && rule.hold_ms > 0 && forgotten.outcome.0 == Some(false) {
+            self.add_break(forgotten.at, rule.hold_ms);
+        }
         if let Some(replay) = self.replay.as_mut().filter(|replay| index < replay.passed) {
             replay.passed -= 1;
+        }
+    }
+
+    /// A break decides nothing if no hold fits between its neighbours. Beyond the limit, the one with the closest
+    /// neighbours is dropped too.
+    fn add_break(&mut self, at: Timestamp, hold_ms: u64) {
+        self.breaks.insert(self.breaks.partition_point(|it| *it < at), at);
+        let spans = self.breaks.windows(3).map(|three| three[2].0 - three[0].0);
+        if let Some((first, span_ms)) = spans.enumerate().min_by_key(|it| it.1) {
+            if span_ms < hold_ms || self.breaks.len() > BREAKS_MAX {
+                self.breaks.remove(first + 1);
+            }
         }
     }
 
@@ -127,6 +143,7 @@ impl RuleEvaluator<'_> {
             }
             (order.rule, order.revision, order.replay) = (rule.name.clone(), rule.revision, None);
             order.unbroken_since = None;
+            order.breaks.clear();
         }
         order
     }
@@ -244,6 +261,10 @@ impl RuleEvaluator<'_> {
             self.end_passed_replay(rule, &mut order, placement);
             reading.was_raised = self.is_raised(rule);
             self.add_to_window(rule, input, values);
+            if rule.time.is_none() && matches!(rule.window, RuleWindow::Last(count) if self.panes(rule).len() >= count)
+            {
+                reading.outcome.0 = Some(self.alarm(&rule.name).is_some());
+            }
             self.remember(rule, &mut order, reading);
         } else if let Some(pane) = self.pane_with(rule, &order, placement, values) {
             self.update_track(rule, self.head(rule), Some((Timestamp(0), Some(pane))));
@@ -270,6 +291,7 @@ impl RuleEvaluator<'_> {
     fn remember(&self, rule: &Rule, order: &mut RuleOrder, mut reading: OrderedReading) {
         if reading.position.queue == EdgeQueue::Low && order.replay.is_none() {
             order.recent.clear();
+            order.breaks.clear();
         }
         reading.is_raised = self.is_raised(rule);
         order.recent.push(reading);
@@ -407,6 +429,9 @@ impl RuleEvaluator<'_> {
         for order in all.iter_mut().filter(|order| order.replay.is_none()) {
             let uploaded = order.recent.iter().take_while(|it| it.received_at < watermark).count();
             order.recent.drain(..uploaded.saturating_sub(1));
+            if uploaded > 0 {
+                order.breaks.clear();
+            }
         }
         if all != self.stored_orders() {
             self.push(EdgeEvent::RuleOrdersChanged(all).into());

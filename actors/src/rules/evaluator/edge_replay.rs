@@ -49,6 +49,15 @@ impl OrderedReplay {
         self.excursion.as_ref().is_some_and(|it| it.is_held)
     }
 
+    /// Drops the excursion if a forgotten reading before `at` has ended its condition within the hold.
+    fn pass_breaks(&mut self, rule: &Rule, breaks: &[Timestamp], at: Timestamp) {
+        let is_broken = |excursion: &mut Excursion| {
+            let hold_end = excursion.since.plus_millis(rule.hold_ms);
+            !excursion.is_held && breaks.iter().any(|it| excursion.since < *it && *it < hold_end.min(at))
+        };
+        self.excursion.take_if(is_broken);
+    }
+
     /// Whether it only waits to decide a hold, and has begun after `reading`, which precedes the recent one at `index`.
     /// Finishing it would decide the hold without the readings that follow this one.
     fn goes_back_for(&self, reading: &OrderedReading, index: usize) -> bool {
@@ -97,7 +106,8 @@ impl RuleEvaluator<'_> {
                 _ => Vec::new(),
             },
         });
-        self.pass_recent(rule, &mut replay, &order.recent[..index]);
+        self.pass_recent(rule, &mut replay, &order.recent[..index], &order.breaks);
+        replay.pass_breaks(rule, &order.breaks, reading.at);
         reading.was_raised = replay.is_raised();
         let verdict = match rule.window {
             RuleWindow::None => Some(verdict_of(reading.outcome, values)),
@@ -150,8 +160,15 @@ impl RuleEvaluator<'_> {
     }
 
     /// Continues the replay with those of `recent` that it has not passed yet.
-    fn pass_recent(&mut self, rule: &Rule, replay: &mut OrderedReplay, recent: &[OrderedReading]) {
+    fn pass_recent(
+        &mut self,
+        rule: &Rule,
+        replay: &mut OrderedReplay,
+        recent: &[OrderedReading],
+        breaks: &[Timestamp],
+    ) {
         for reading in recent.iter().skip(replay.passed) {
+            replay.pass_breaks(rule, breaks, reading.at);
             let outcome = match rule.window {
                 RuleWindow::None => verdict_of(reading.outcome, String::new()),
                 // The message is gone, so a condition that reads it keeps its result from the arrival.
@@ -248,7 +265,7 @@ impl RuleEvaluator<'_> {
         let Some(mut replay) = order.replay.take() else { return };
         // Readings have been forgotten between the overtaken ones and those that remain.
         let is_exact = order.recent.len().saturating_sub(replay.passed) < RECENT_READINGS_MAX;
-        self.pass_recent(rule, &mut replay, &order.recent);
+        self.pass_recent(rule, &mut replay, &order.recent, &order.breaks);
         let mut is_continued = false;
         if matches!(rule.window, RuleWindow::Hopping { .. } | RuleWindow::Session { .. }) {
             self.close_replay_window(rule, &mut replay);
