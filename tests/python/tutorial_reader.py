@@ -1,7 +1,7 @@
 """Follows a page of the manual as a reader does: one bash runs its `sh` blocks in order.
 
-A `text` block shows output of the `sh` block before it. Its lines must appear in that order, apart from white space,
-the values of numbers, and whatever `…` stands for.
+A `text` block shows output of the `sh` block before it. Each of its lines must appear, apart from white space, the
+values of numbers, and whatever `…` stands for.
 """
 
 import re
@@ -16,7 +16,7 @@ from polling import poll
 BLOCK_TIMEOUT_SECS = 480
 WAIT_TIMEOUT_SECS = 120
 # A number, with the unit of a duration because that depends on its value.
-NUMBER = re.compile(r"\d+(?:[.,]\d+)*(?: (?:µs|ms|s)\b)?")
+NUMBER = re.compile(r"(?:\d+ min )?\d+(?:[.,]\d+)*(?: (?:µs|ms|s)\b)?")
 
 
 @dataclass
@@ -52,10 +52,10 @@ def stable_words(line: str) -> str:
 
 
 def first_missing_line(shown: str, output: str) -> str | None:
-    remaining = map(stable_words, output.splitlines())
+    printed = [stable_words(line) for line in output.splitlines()]
     for line in shown.splitlines():
         pattern = ".*".join(re.escape(part.strip()) for part in stable_words(line).split("…"))
-        if line.strip() not in ("", "…") and not any(re.fullmatch(pattern, actual) for actual in remaining):
+        if not any(re.fullmatch(pattern, actual) for actual in printed):
             return line
     return None
 

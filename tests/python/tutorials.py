@@ -18,8 +18,12 @@ from polling import eventually
 from soak import IS_SOAK
 from tutorial_reader import TutorialReader
 
-# What the reader does with a second terminal, the clipboard and Ctrl-C.
-MANUAL_ACTIONS = {
+# What the reader does with a second terminal, the clipboard and Ctrl-C, and output that depends on the machine.
+ADAPTATIONS = {
+    "tutorial-capacity.md": {
+        "capacity: 9,600 messages/s (factor 48)": "capacity: … messages/s (factor 48)",
+        "bottleneck: node CPU: the nodes used 1.1 and the generator 0.7 of this machine's 2 cores\n": "",
+    },
     "getting-started.md": {
         "```sh\nholdfast dev\n": "```sh\nholdfast dev >../dev.log 2>&1 & DEV=$!\n",
         "export HOLDFAST_TOKEN=…": "export HOLDFAST_TOKEN=$(awk '$1 == \"token\" { print $2 }' ../dev.log)",
@@ -40,6 +44,9 @@ SHORTCUTS = {
         'latency_p99 = "500ms"': 'latency_p99 = "30s"',
         "--max-messages-per-sec 500": "--max-messages-per-sec 60",
         "--precision 25% --out limited": "--start-factor 4 --precision 100% --out limited",
+        "latency p99 is 2.92 s, but must be at most 500 ms…": "…",
+        "tenant quota: node 1 delayed or rejected operations because of a tenant quota (428 times)": "…",
+        "--start-factor 8 --precision 25%": "--start-factor 4 --max-factor 4 --precision 100%",
     },
     "tutorial-drill.md": {
         "count = 30\nrate = 60": "count = 9\nrate = 18",
@@ -47,6 +54,7 @@ SHORTCUTS = {
         'for = "8s"': 'for = "3s"',
         'latency_p99_max = "5s"': 'latency_p99_max = "60s"',
         's/"busiest"/"all"/': 's/"busiest"/"all"/; s/"60s"/"1s"/',
+        "135 ms  135 ms  597 ms": "…",
     },
 }
 
@@ -57,10 +65,11 @@ def holdfast_json(directory: Path, *arguments: str) -> Any:
 
 def getting_started(reader: TutorialReader) -> None:
     terminal = reader.directory / "dev.log"
+    terminal.touch()
     reader.follow("Start a development node", terminal)
     reader.follow("Connect a device")
     assert holdfast_json(reader.home, "device", "twin", "lamp-1")["desired"]["lit"] is False
-    assert '{"watts":60}' in reader.follow("Connect an application")
+    assert 'devices/lamp-1/telemetry {"watts":60}' in reader.follow("Connect an application")
     assert re.search(r"lamp-1 +2 +50\b", reader.follow("Query the telemetry with SQL"))
     check_sign_in(reader.follow("Open the web console"))
     reader.follow("If a message does not arrive", terminal)
@@ -85,8 +94,9 @@ def cluster_tutorial(reader: TutorialReader) -> None:
     assert re.search(r"^(\d+) of \1 shards have a leader", status, re.MULTILINE)
     check_audit(reader.follow("Check that nothing was lost"))
     history = [json.loads(line) for line in run("holdfast", "sim", "history", directory / "run").splitlines()]
-    assert any(entry.get("outcome") == "lost" for entry in history), "the node was not killed under load"
-    acknowledged = {(it["device"], it["seq"]) for it in history if (it["kind"], it["outcome"]) == ("telemetry", "ok")}
+    assert any(entry.get("what") == "lost" for entry in history), "the node was not killed under load"
+    messages = [entry for entry in history if entry["kind"] == "telemetry"]
+    acknowledged = {(message["device"], message["seq"]) for message in messages if message["outcome"] == "ok"}
     devices = {device for device, _ in acknowledged}
     assert len(devices) == 30
     assert re.search(r"^ *2 +up", reader.follow("Bring the node back"), re.MULTILINE)
@@ -109,11 +119,46 @@ def read_telemetry(directory: Path, devices: set[str]) -> dict[tuple[str, int], 
 
 
 def capacity_tutorial(reader: TutorialReader) -> None:
-    pass
+    directory = reader.home / "capacity-tutorial"
+    reader.follow("Start a cluster")
+    reader.follow("Describe the fleet")
+    check_audit(reader.follow("Run the fleet"))
+
+    output = reader.follow("Search for the capacity")
+    quota = holdfast_json(directory, "tenant", "show", "default")["quota"]["messages_per_sec"]
+    limited = read_results(directory / "limited", "capacity.json")
+    assert limited["capacity"]["offered_per_second"] < quota * 1.1 and not limited["is_lower_bound"]
+    heaviest = max(limited["steps"], key=lambda step: step["factor"])
+    assert heaviest["bottlenecks"][0]["resource"] == "quota"
+    # On a busy machine, a step below the quota can fail too, and then determines the reported bottleneck.
+    if limited["breaking_point"]["offered_per_second"] > quota:
+        assert "bottleneck: tenant quota: " in output
+
+    reader.follow("Remove the bottleneck")
+    unlimited = read_results(directory / "unlimited", "capacity.json")
+    assert all(found["resource"] != "quota" for step in unlimited["steps"] for found in step["bottlenecks"])
+    assert unlimited["steps"][0]["offered_per_second"] > quota
+    if IS_SOAK:
+        assert unlimited["capacity"]["offered_per_second"] > quota and unlimited["breaking_point"]
 
 
 def drill_tutorial(reader: TutorialReader) -> None:
-    pass
+    directory = reader.home / "drill-tutorial"
+    reader.follow("Write a drill")
+    for heading, name, verdict, exit_codes in [
+        ("A drill that passes", "passed", "pass", []),
+        ("A drill that fails", "failed", "violation", ["1"]),
+        ("A drill that is inconclusive", "inconclusive", "harness_failure", ["75"]),
+    ]:
+        output = reader.follow(heading)
+        assert read_results(directory / name, "result.json")["verdict"] == verdict
+        assert re.findall(r"^exit code (\d+)", output, re.MULTILINE) == exit_codes
+        assert re.search(r"acked_survive +holds +[1-9]", output)
+
+
+def read_results(directory: Path, name: str) -> Any:
+    assert "<svg" in (directory / "report.html").read_text(), "the report has no chart"
+    return json.loads((directory / name).read_text())
 
 
 def product_processes() -> str:
@@ -142,7 +187,7 @@ def isolate(binary: Path, directory: Path) -> None:
 
 def main(binary: Path, page: str, directory: Path) -> None:
     isolate(binary, directory)
-    substitutions = MANUAL_ACTIONS.get(page, {}) | ({} if IS_SOAK else SHORTCUTS.get(page, {}))
+    substitutions = ADAPTATIONS.get(page, {}) | ({} if IS_SOAK else SHORTCUTS.get(page, {}))
     reader = TutorialReader(page, substitutions, directory)
     CASES[page](reader)
     reader.follow("Clean up")
