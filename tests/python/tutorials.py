@@ -52,8 +52,8 @@ SHORTCUTS = {
         "count = 30\nrate = 60": "count = 9\nrate = 18",
         '[phases]\nfaults = "15s"': '[cluster]\nshards = 4\n[phases]\nramp = "1s"\nsteady = "3s"\nfaults = "4s"',
         'for = "8s"': 'for = "3s"',
-        'latency_p99_max = "5s"': 'latency_p99_max = "60s"',
-        's/"busiest"/"all"/': 's/"busiest"/"all"/; s/"60s"/"1s"/',
+        'latency_p99_max = "5s"': 'latency_p99_max = "50s"',
+        's/"busiest"/"all"/': 's/"busiest"/"all"/; s/"50s"/"1s"/',
         "135 ms  135 ms  597 ms": "…",
     },
 }

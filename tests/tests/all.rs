@@ -118,6 +118,7 @@ mod stored_data;
 mod sustained_ingest;
 mod test_runs;
 mod tidy;
+mod tutorials;
 mod uploads;
 mod witness_broker;
 mod witness_faulty_broker;
