@@ -242,7 +242,7 @@ fn backlog_warning(edge: &EdgeView) -> Option<String> {
     let findings = findings.join(", and ");
     Some(format!(
         "edge {name} {findings}. Such records exist only in its data directory, so keep that until they are uploaded, \
-         if necessary after `holdfast edge create {name} --replace` and `holdfast edge init` on its directory"
+         if necessary after `holdfast edge create {name} --replace` and enrolling that directory again"
     ))
 }
 

@@ -36,7 +36,7 @@ impl LostAlarms {
         let count = lost.count() + 1;
         Some(format!(
             "the edge has lost {count} of the alarms that are open upstream, such as {rule}:{device}, so they cannot \
-             end and their `after` actions will not run here; check the devices, then use `holdfast alarm clear` upstream"
+             end and their `after` actions will not run here; check the devices, and then clear the alarms upstream"
         ))
     }
 }
