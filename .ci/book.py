@@ -58,7 +58,7 @@ def copy_page(page: Path, sources: Path) -> None:
             # mdBook renders README.md as index.html, but does not change the links to it.
             return found[0].replace("README.md", "index.md")
         # Browsers show a text file, and download the others.
-        copy = Path("files", f"{target.relative_to(ROOT)}.txt")
+        copy = Path("files", f"{str(target.relative_to(ROOT)).removesuffix('.md')}.txt")
         (sources / copy).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(target, sources / copy)
         return os.path.relpath(DOCS / copy, page.parent)

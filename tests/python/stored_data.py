@@ -23,7 +23,10 @@ class Installation:
         execute("tar", "--no-same-owner", "-xzf", fixture, "-C", directory)
         self.fixture, self.directory = fixture, directory
         self.inventory = json.loads((directory / "inventory.json").read_text("utf-8"))
-        self.upstream, self.edge = Node(binary, directory / "upstream", port), Node(binary, directory / "edge", port + 10)
+        self.upstream, self.edge = (
+            Node(binary, directory / "upstream", port),
+            Node(binary, directory / "edge", port + 10),
+        )
         for node in (self.upstream, self.edge):
             node.shift_ports(port - self.inventory["port"])
 
@@ -107,7 +110,16 @@ def upgrade(copy: Installation) -> None:
 def restore(copy: Installation) -> None:
     with copy.upstream as upstream, copy.edge:
         shutil.rmtree(upstream.directory / "data")
-        execute(upstream.binary, "backup", "restore", "--from", copy.directory / "backup", "--this-node", "--config", upstream.config)
+        execute(
+            upstream.binary,
+            "backup",
+            "restore",
+            "--from",
+            copy.directory / "backup",
+            "--this-node",
+            "--config",
+            upstream.config,
+        )
         upstream.start()
         copy.compare("after the restore", is_restored=True)
         upstream.run("backup", "resume")

@@ -145,7 +145,9 @@ def send_readings(node: Node, pumps: list[str], start: datetime, steps: range) -
         ]
         node.store(pump, bodies, stream="hydraulics")
     # CBOR for {"level": N}, with N below 24.
-    cbor = [{"body_base64": base64.b64encode(b"\xa1\x65level" + bytes([it])).decode(), "stream": "binary"} for it in steps]
+    cbor = [
+        {"body_base64": base64.b64encode(b"\xa1\x65level" + bytes([it])).decode(), "stream": "binary"} for it in steps
+    ]
     node.api("POST", "devices/sensor/telemetry/batch", cbor)
 
 

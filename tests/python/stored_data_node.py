@@ -66,7 +66,8 @@ class Node(Stamp):
     def start(self) -> None:
         # A fixture has no TLS certificate, because it would expire.
         execute(
-            *"openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=node".split(),
+            *("openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256"),
+            *("-nodes", "-subj", "/CN=node"),
             *("-addext", "subjectAltName=IP:127.0.0.1", "-keyout", "node-1.key", "-out", "node-1.pem"),
             cwd=self.directory,
         )
