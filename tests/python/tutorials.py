@@ -46,6 +46,8 @@ SHORTCUTS = {
         "--precision 25% --out limited": "--start-factor 4 --precision 100% --out limited",
         "latency p99 is 2.92 s, but must be at most 500 ms…": "…",
         "tenant quota: node 1 delayed or rejected operations because of a tenant quota (428 times)": "…",
+        "capacity: 500": "capacity: … 500",
+        "the search found the highest load that holds": "…",
         "--start-factor 8 --precision 25%": "--start-factor 4 --max-factor 4 --precision 100%",
     },
     "tutorial-drill.md": {
@@ -127,12 +129,12 @@ def capacity_tutorial(reader: TutorialReader) -> None:
     output = reader.follow("Search for the capacity")
     quota = holdfast_json(directory, "tenant", "show", "default")["quota"]["messages_per_sec"]
     limited = read_results(directory / "limited", "capacity.json")
-    assert limited["capacity"]["offered_per_second"] < quota * 1.1 and not limited["is_lower_bound"]
+    assert limited["capacity"]["offered_per_second"] < quota * 1.1
     heaviest = max(limited["steps"], key=lambda step: step["factor"])
     assert heaviest["bottlenecks"][0]["resource"] == "quota"
     # On a busy machine, a step below the quota can fail too, and then determines the reported bottleneck.
     if limited["breaking_point"]["offered_per_second"] > quota:
-        assert "bottleneck: tenant quota: " in output
+        assert "bottleneck: tenant quota: " in output and not limited["is_lower_bound"]
 
     reader.follow("Remove the bottleneck")
     unlimited = read_results(directory / "unlimited", "capacity.json")
