@@ -95,8 +95,8 @@ pub struct OrderedReading {
     /// By the rule's clock: the event time, or the time on the edge.
     pub at: Timestamp,
     pub received_at: Timestamp,
-    /// For a rule without a window: `raise` and `clear`. With a full `last` window: whether an alarm was open after
-    /// the evaluation on arrival.
+    /// For a rule without a window: `raise` and `clear`. With a `last` window and a hold: whether an alarm was open
+    /// after the evaluation on arrival, if that is conclusive.
     pub outcome: (Option<bool>, bool),
     /// For a rule with a window: the inputs of its aggregates.
     pub values: Vec<Option<f64>>,

@@ -33,10 +33,12 @@ pub enum SkipReason {
     MixedSeries,
     /// Counts windows of a group rule. Requires the same level as `MixedSeries`.
     TooManyGroups,
+    /// Counts readings from an edge whose hold cannot be decided exactly. Requires the same level as `MixedSeries`.
+    Overtaken,
 }
 
 impl SkipReason {
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 12] = [
         Self::Late,
         Self::UnreadableTime,
         Self::WrongType,
@@ -48,7 +50,13 @@ impl SkipReason {
         Self::TooManyReadings,
         Self::MixedSeries,
         Self::TooManyGroups,
+        Self::Overtaken,
     ];
+
+    /// Whether nodes below [`crate::level::Level::PROFILES`] fail to read it.
+    pub fn needs_profiles_level(self) -> bool {
+        matches!(self, Self::MixedSeries | Self::TooManyGroups | Self::Overtaken)
+    }
 
     /// The name used in the API and in metrics.
     pub fn name(self) -> &'static str {
@@ -64,6 +72,7 @@ impl SkipReason {
             Self::TooManyReadings => "too_many_readings",
             Self::MixedSeries => "mixed_series",
             Self::TooManyGroups => "too_many_groups",
+            Self::Overtaken => "overtaken",
         }
     }
 
@@ -81,6 +90,7 @@ impl SkipReason {
             Self::TooManyReadings => "one message or batch has more SenML readings than its rules can record",
             Self::MixedSeries => "one component or stream ended the condition of another",
             Self::TooManyGroups => "the rule has too many groups, so no group was evaluated",
+            Self::Overtaken => "an edge uploaded newer readings first, so the hold may be wrong; use one priority",
         }
     }
 }

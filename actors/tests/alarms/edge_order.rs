@@ -268,6 +268,50 @@ fn forgotten_readings_do_not_count_towards_a_hold() {
 }
 
 #[test]
+fn a_hold_on_a_last_window_is_measured_by_the_times_of_the_edge() {
+    for (hot, cleared) in [(30, 1), (4, 0)] {
+        let mut upstream = Upstream::new(r#"{"window":{"last":2},"raise":"avg(body.t) > 80","hold":"60s"}"#);
+        let readings = [vec!["20"; 2], vec!["95"; hot], vec!["20"; 4]].concat().join(" ");
+        upstream.upload(&readings, EdgeClock::Right, true);
+        assert_eq!(upstream.outcome(), (cleared, None), "{hot}");
+    }
+}
+
+#[test]
+fn a_hold_over_a_backlog_is_right_or_reported_as_overtaken() {
+    let outcome = |rule: &str, readings: &str| {
+        let mut upstream = Upstream::new(rule);
+        upstream.upload(readings, EdgeClock::Right, true);
+        let rules = upstream.policy.rules.for_tenant(TenantId::DEFAULT).unwrap();
+        let counts = rules.get("r").unwrap().unevaluated.counts();
+        let is_reported = counts.iter().any(|it| it.reason == SkipReason::Overtaken);
+        (upstream.alarms.is_empty(), upstream.outcome().1.is_some(), is_reported)
+    };
+    let mut state = 1_u64;
+    let mut below = |limit: usize| {
+        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        usize::try_from(state >> 33).unwrap() % limit
+    };
+    let last = r#"{"window":{"last":3},"raise":"avg(body.t) > 80","hold":"25s"}"#;
+    for rule in [HOLD, last].repeat(200) {
+        let priorities = 2 + below(2);
+        let mut words = Vec::new();
+        for value in [20, 95].repeat(1 + below(5)).into_iter().chain([20]) {
+            for _ in 0..=below(6) {
+                words.push(format!("{}{value}", ["", "H", "L"][below(priorities)]));
+            }
+        }
+        let readings = words.join(" ");
+        let (found, expected) = (
+            outcome(rule, &readings),
+            outcome(rule, &readings.replace(['H', 'L'], "")),
+        );
+        assert!(!expected.2, "{rule} {readings}: one priority is exact");
+        assert!(found.2 || found == expected, "{rule} {readings}");
+    }
+}
+
+#[test]
 fn a_hold_may_span_more_readings_than_a_rule_remembers() {
     for (repeated, end, expected) in [
         ("H95", "H95", (0, ACTIVE)),

@@ -4,7 +4,7 @@
 use actors::id::TenantId;
 use actors::level::Level;
 use actors::ports::CallError;
-use actors::rules::{SkipCount, SkipReason};
+use actors::rules::SkipCount;
 use serde::{Deserialize, Serialize};
 
 use super::{NodeRequest, RequestService};
@@ -26,7 +26,7 @@ impl NodeRequest for CountUnevaluated {
             .and_then(|rules| rules.get(&self.rule));
         let mut counts = rule.map(|rule| rule.unevaluated.counts()).unwrap_or_default();
         if policy.active_jobs.level < Level::PROFILES {
-            counts.retain(|it| !matches!(it.reason, SkipReason::MixedSeries | SkipReason::TooManyGroups));
+            counts.retain(|it| !it.reason.needs_profiles_level());
         }
         Ok(counts)
     }

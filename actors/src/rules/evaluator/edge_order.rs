@@ -68,7 +68,9 @@ impl RuleOrder {
             return;
         };
         let forgotten = self.recent.remove(index);
-        if redundant.is_none() && rule.hold_ms > 0 && forgotten.outcome.0 == Some(false) {
+        // Overtaken readings may lie between redundant `high` ones.
+        let may_matter = redundant.is_none() || forgotten.position.queue == EdgeQueue::High;
+        if may_matter && rule.hold_ms > 0 && forgotten.outcome.0 == Some(false) {
             self.add_break(forgotten.at, rule.hold_ms);
         }
         if let Some(replay) = self.replay.as_mut().filter(|replay| index < replay.passed) {
@@ -86,6 +88,13 @@ impl RuleOrder {
                 self.breaks.remove(first + 1);
             }
         }
+    }
+
+    /// Whether the numbers show that no reading is missing from the last `count`, if the next is at `newest`.
+    fn is_whole(&self, count: usize, newest: ReadingPosition) -> bool {
+        let mut earlier = self.recent.iter().rev().take(count - 1);
+        let follow = |next, it: &OrderedReading| is_next(it, next).then_some(it.position);
+        earlier.len() == count - 1 && earlier.try_fold(newest, follow).is_some()
     }
 
     /// The index of the earliest reading from `since` on after which others may be missing, if the next is at `newest`.
@@ -233,10 +242,8 @@ impl RuleEvaluator<'_> {
         } else {
             self.end_passed_replay(rule, &mut order, placement);
             if rule.hold_ms > 0 && rule.time.is_none() {
-                let is_continued = order.recent.last().is_some_and(|it| is_next(it, placement.position));
-                let since = order.unbroken_since.filter(|_| is_continued);
-                self.advance_hold(rule, &mut order, placement, since);
-                order.unbroken_since = (outcome.0 == Some(true)).then(|| since.unwrap_or(placement.at));
+                let unbroken = self.advance_hold(rule, &mut order, placement);
+                order.unbroken_since = (outcome.0 == Some(true)).then_some(unbroken);
                 verdict.since = Some(placement.at);
             }
             reading.was_raised = self.is_raised(rule);
@@ -254,16 +261,20 @@ impl RuleEvaluator<'_> {
         values: &[Option<f64>],
     ) {
         let Some(placement) = placement.filter(|_| values.iter().any(Option::is_some)) else {
-            return self.add_to_window(rule, input, values);
+            return self.add_to_window(rule, input, values, None);
         };
         let (mut order, mut reading) = (self.take_order(rule), self.ordered(placement, (None, false), values));
         if placement.newer == 0 {
             self.end_passed_replay(rule, &mut order, placement);
+            let window = rule.readings_per_verdict().filter(|_| rule.hold_ms > 0);
+            let unbroken = window.map(|_| self.advance_hold(rule, &mut order, placement));
             reading.was_raised = self.is_raised(rule);
-            self.add_to_window(rule, input, values);
-            if rule.time.is_none() && matches!(rule.window, RuleWindow::Last(count) if self.panes(rule).len() >= count)
-            {
-                reading.outcome.0 = Some(self.alarm(&rule.name).is_some());
+            self.add_to_window(rule, input, values, window.map(|_| placement.at));
+            if let Some(count) = window {
+                // A window that lacks overtaken readings does not prove that the condition was false.
+                let is_true = self.alarm(&rule.name).is_some();
+                reading.outcome.0 = (is_true || order.is_whole(count, placement.position)).then_some(is_true);
+                order.unbroken_since = unbroken.filter(|_| is_true);
             }
             self.remember(rule, &mut order, reading);
         } else if let Some(pane) = self.pane_with(rule, &order, placement, values) {
@@ -330,9 +341,18 @@ impl RuleEvaluator<'_> {
         Some(pane)
     }
 
+    /// Decides a hold that has elapsed before this reading. Returns [`RuleOrder::unbroken_since`] for the case that the
+    /// reading meets the condition.
+    fn advance_hold(&mut self, rule: &Rule, order: &mut RuleOrder, placement: Placement) -> Timestamp {
+        let is_continued = order.recent.last().is_some_and(|it| is_next(it, placement.position));
+        let unbroken = order.unbroken_since.filter(|_| is_continued);
+        self.decide_hold(rule, order, placement, unbroken);
+        unbroken.unwrap_or(placement.at)
+    }
+
     /// Raises a pending alarm whose hold had elapsed on the edge before this reading. If the reading may have overtaken
     /// one that ended the condition, the replay decides. No reading is missing from `unbroken` on.
-    fn advance_hold(&mut self, rule: &Rule, order: &mut RuleOrder, placement: Placement, unbroken: Option<Timestamp>) {
+    fn decide_hold(&mut self, rule: &Rule, order: &mut RuleOrder, placement: Placement, unbroken: Option<Timestamp>) {
         let pending = self.alarm(&rule.name).filter(|alarm| alarm.raised_at.is_none());
         let Some(alarm) = pending.filter(|alarm| alarm.since.plus_millis(rule.hold_ms) <= placement.at) else {
             return;
@@ -356,7 +376,7 @@ impl RuleEvaluator<'_> {
                         ..Excursion::default()
                     }),
                     is_cleared: false,
-                    panes: Vec::new(),
+                    panes: self.window_before(rule, &order.recent, index + 1),
                 })
             }
             None => self.end_hold(rule, alarm.since.plus_millis(rule.hold_ms)),

@@ -7,7 +7,7 @@
 use super::super::context::RuleInput;
 use super::super::definition::RuleWindow;
 use super::super::verdict::RuleVerdict;
-use super::super::{merged, Alarm, AlarmChanged, AlarmHistoryEntry, AlarmTransition, Pane, Rule};
+use super::super::{merged, Alarm, AlarmChanged, AlarmHistoryEntry, AlarmTransition, Pane, Rule, SkipReason};
 use super::edge_order::RECENT_READINGS_MAX;
 use super::RuleEvaluator;
 use crate::device::Event;
@@ -20,6 +20,23 @@ impl Rule {
     /// Whether a reading changes the alarm when it arrives, and not when a window ends or the watermark passes it.
     fn decides_on_arrival(&self) -> bool {
         self.is_immediate() || self.time.is_none() && matches!(self.window, RuleWindow::None | RuleWindow::Last(_))
+    }
+
+    /// The size of a `last` window that is evaluated on arrival.
+    pub(super) fn readings_per_verdict(&self) -> Option<usize> {
+        match self.window {
+            RuleWindow::Last(count) if self.time.is_none() => Some(count),
+            _ => None,
+        }
+    }
+
+    /// Adds a reading to a window of the last `count`.
+    fn slide(&self, panes: &mut Vec<Pane>, reading: &OrderedReading, count: usize) {
+        let begin = panes
+            .last()
+            .map_or(reading.at, |pane| reading.at.max(pane.begin.plus_millis(1)));
+        panes.push(self.pane_of(reading, begin));
+        panes.drain(..panes.len().saturating_sub(count));
     }
 
     fn pane_of(&self, reading: &OrderedReading, begin: Timestamp) -> Pane {
@@ -85,8 +102,18 @@ impl RuleEvaluator<'_> {
         (input, values): (&RuleInput<'_>, String),
     ) {
         let (index, queue) = (order.recent.len().saturating_sub(newer), reading.position.queue);
+        let is_inexact = match rule.window {
+            RuleWindow::None => queue == EdgeQueue::Low || order.recent.len() >= RECENT_READINGS_MAX,
+            window => matches!(window, RuleWindow::Last(_)),
+        };
+        if rule.hold_ms > 0 && is_inexact {
+            rule.unevaluated.record(SkipReason::Overtaken, self.key.device.as_str());
+        }
         if let Some(replay) = order.replay.as_mut().filter(|it| it.goes_back_for(&reading, index)) {
             replay.passed = index;
+            if rule.readings_per_verdict().is_some() {
+                replay.panes = self.window_before(rule, &order.recent, index);
+            }
             if replay.excursion.as_ref().is_some_and(|it| reading.at < it.since) {
                 replay.excursion = self.excursion_before(rule, &order.recent, index, &values);
             }
@@ -101,10 +128,7 @@ impl RuleEvaluator<'_> {
             passed: index,
             excursion: self.excursion_before(rule, &order.recent, index, &values),
             is_cleared: false,
-            panes: match (rule.window, &rule.time, self.panes(rule)) {
-                (RuleWindow::Last(_), None, panes) => panes[..panes.len().saturating_sub(newer)].to_vec(),
-                _ => Vec::new(),
-            },
+            panes: self.window_before(rule, &order.recent, index),
         });
         self.pass_recent(rule, &mut replay, &order.recent[..index], &order.breaks);
         replay.pass_breaks(rule, &order.breaks, reading.at);
@@ -124,6 +148,23 @@ impl RuleEvaluator<'_> {
         }
         order.replay = Some(replay);
         order.compact(rule);
+    }
+
+    /// What is known of a `last` window before `recent[index]`: from the current window, or from the recent readings.
+    pub(super) fn window_before(&self, rule: &Rule, recent: &[OrderedReading], index: usize) -> Vec<Pane> {
+        let Some(count) = rule.readings_per_verdict() else {
+            return Vec::new();
+        };
+        let current = self.panes(rule);
+        let retained = &current[..current.len().saturating_sub(recent.len() - index)];
+        if retained.len() >= index {
+            return retained.to_vec();
+        }
+        let mut panes = Vec::new();
+        for reading in &recent[..index] {
+            rule.slide(&mut panes, reading, count);
+        }
+        panes
     }
 
     /// The excursion in progress before `recent[index]`. `values` are used if its own are no longer known.
@@ -205,9 +246,7 @@ impl RuleEvaluator<'_> {
     ) -> Option<RuleVerdict> {
         let (panes, at) = (&mut replay.panes, reading.at);
         if let RuleWindow::Last(count) = rule.window {
-            let begin = panes.last().map_or(at, |pane| at.max(pane.begin.plus_millis(1)));
-            panes.push(rule.pane_of(reading, begin));
-            panes.drain(..panes.len().saturating_sub(count));
+            rule.slide(panes, reading, count);
             return self.replay_window(rule, Some(&panes[..]).filter(|it| it.len() == count)?, input);
         }
         if let Some(pane) = panes.last_mut().filter(|pane| at < rule.window_end(pane)) {

@@ -26,7 +26,14 @@ fn retained_from(rule: &Rule, panes: &[Pane], begin: Timestamp) -> Timestamp {
 
 impl RuleEvaluator<'_> {
     /// Adds the values of a message to the window.
-    pub(super) fn add_to_window(&mut self, rule: &Rule, input: &RuleInput<'_>, values: &[Option<f64>]) {
+    /// `since` is the start of a hold that this reading begins in a `last` window; by default, the current time.
+    pub(super) fn add_to_window(
+        &mut self,
+        rule: &Rule,
+        input: &RuleInput<'_>,
+        values: &[Option<f64>],
+        since: Option<Timestamp>,
+    ) {
         if values.iter().all(Option::is_none) {
             if self.changes_verdict_of_last_window(rule, input) {
                 self.evaluate_window(rule, Some(input), (Timestamp(0), Timestamp(u64::MAX)));
@@ -124,7 +131,10 @@ impl RuleEvaluator<'_> {
         self.update_track(rule, head, Some((from, Some(pane))));
         if let RuleWindow::Last(count) = rule.window {
             if self.track(&rule.name).is_some_and(|track| track.panes.len() == count) {
-                self.evaluate_window(rule, Some(input), (Timestamp(0), Timestamp(u64::MAX)));
+                if let Some((verdict, _)) = self.window_verdict(rule, Some(input), (Timestamp(0), Timestamp(u64::MAX)))
+                {
+                    self.apply_verdict(rule, RuleVerdict { since, ..verdict });
+                }
             }
         }
     }
