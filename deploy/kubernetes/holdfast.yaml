@@ -183,7 +183,7 @@ spec:
           imagePullPolicy: IfNotPresent
           resources:
             limits:
-              memory: 14Gi
+              memory: 18Gi
             requests:
               cpu: "1"
               memory: 2Gi
@@ -223,7 +223,7 @@ spec:
           imagePullPolicy: IfNotPresent
           resources:
             limits:
-              memory: 14Gi
+              memory: 18Gi
             requests:
               cpu: "1"
               memory: 2Gi

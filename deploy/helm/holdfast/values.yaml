@@ -94,10 +94,11 @@ persistence:
   # Use ReadWriteOnce for a volume without a CSI driver.
   accessMode: ReadWriteOncePod
 
-# The limit includes 10 GiB, the sum of the hard limits of all archive and SQL workers (docs/start/install.md).
+# The limit covers the node, 6 GiB of archive workers, and SQL workers, which take up to half of it
+# (docs/reference/packages.md).
 resources:
   requests: { cpu: "1", memory: 2Gi }
-  limits: { memory: 14Gi }
+  limits: { memory: 18Gi }
 # limits.memory_bytes_max of the node, without its workers. Keep it below the memory limit.
 memoryBytesMax: 3221225472
 
