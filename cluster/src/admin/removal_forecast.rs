@@ -18,7 +18,7 @@ const HEADROOM_DIVISOR: u64 = 16;
 /// The effect of a removal on the retained telemetry, as a message for the operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RemovalForecast {
-    /// Too few nodes would remain for the stored telemetry.
+    /// Too few nodes would remain for the stored telemetry, or that cannot be ruled out yet.
     Deletes(String),
     Warning(String),
 }
@@ -77,14 +77,17 @@ fn forecast(
             RemovalForecast::Warning(text)
         });
     }
-    let text = if is_counted {
-        format!("{usage}; fewer nodes retain less history under the same limit")
-    } else {
-        "the stored telemetry is not counted yet, and the remaining nodes delete what exceeds \
-         retention.telemetry_bytes; raise it now if they are near it"
-            .to_owned()
-    };
-    has_fewer_nodes.then_some(RemovalForecast::Warning(text))
+    has_fewer_nodes.then(|| {
+        if is_counted {
+            RemovalForecast::Warning(format!("{usage}; fewer nodes retain less history under the same limit"))
+        } else {
+            RemovalForecast::Deletes(
+                "the nodes are still counting their telemetry, so it is unknown whether the remaining ones would \
+                 delete some to meet retention.telemetry_bytes; retry in a minute"
+                    .to_owned(),
+            )
+        }
+    })
 }
 
 fn bytes_by_node(targets: ShardTargets<'_>, sizes: &BTreeMap<ShardId, u64>) -> BTreeMap<NodeId, u64> {
@@ -114,7 +117,7 @@ mod tests {
         for (found, kind, part) in [
             (check(48, 4, &four, &three), "Some(Deletes", "a limit of 68MiB"),
             (check(68, 4, &four, &three), "Some(Warning", "holds 64 MiB"),
-            (check(48, 0, &four, &three), "Some(Warning", "not counted yet"),
+            (check(48, 0, &four, &three), "Some(Deletes", "still counting"),
             (check(63, 4, &three, &replaced), "None", "None"),
         ] {
             assert!(found.starts_with(kind) && found.contains(part), "{found}");

@@ -162,7 +162,7 @@ fn from_response(response: &ErrorResponse) -> CliError {
             Exit::BadInput,
             "check the name or id with the resource's `list` command, such as `holdfast device list`",
         ),
-        409 if response.is("cluster-conflict") => {
+        409 if response.is("cluster-conflict") || response.is("removal-deletes-telemetry") => {
             (Exit::BadInput, "nothing was changed; resolve the conflict and retry")
         }
         409 if response.is("managed") => (

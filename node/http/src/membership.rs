@@ -74,7 +74,7 @@ pub async fn remove(
                 "node {node} was not removed: {effect}. Raise the limit or add a node first, or accept the loss with \
                  --force of `holdfast cluster remove` (`force` in the API)"
             );
-            return Err(HttpProblem::new(ProblemKind::ClusterConflict, detail));
+            return Err(HttpProblem::new(ProblemKind::RemovalDeletesTelemetry, detail));
         }
         Some(RemovalForecast::Deletes(warning) | RemovalForecast::Warning(warning)) => vec![warning],
         None => Vec::new(),

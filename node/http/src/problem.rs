@@ -121,6 +121,7 @@ kinds! {
     ProfileInUse = 409 "profile-in-use" "Devices have this profile";
     MessageIdTaken = 409 "message-id-taken" "Another message has this id";
     ClusterConflict = 409 "cluster-conflict" "The cluster's state does not allow this";
+    RemovalDeletesTelemetry = 409 "removal-deletes-telemetry" "The remaining nodes would delete telemetry";
     LeasesFull = 409 "leases-full" "The node's limit on fault leases is reached";
     DrillRunning = 409 "drill-running" "Another drill is running";
     BackupNotConfigured = 409 "no-depot" "Backups are not configured";

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use node_api::client::ApiClient;
 use node_api::cluster::{ClusterNodeView, ClusterView};
+use node_api::membership::RemoveBody;
 use node_command::failure::{CliError, Exit};
 use node_command::progress::ProgressLine;
 
@@ -122,13 +123,14 @@ async fn replace(
 ) -> Result<RepairOutcome, CliError> {
     let id = request.id;
     let mut new = None;
-    if needs_replacement(id, &view) {
+    let nodes_min = nodes_needed(id, client, &view).await;
+    if remaining_nodes(id, &view) < nodes_min {
         let instructions = create_join_instructions(request, client, &view).await?;
         if request.no_wait {
             return Ok(RepairOutcome::AwaitsReplacement(instructions));
         }
         progress.note(&instructions.text(id));
-        let joined = |view: &ClusterView| !needs_replacement(id, view);
+        let joined = |view: &ClusterView| remaining_nodes(id, view) >= nodes_min;
         let left = |left: Duration| {
             let minutes = left.as_secs().div_ceil(60);
             format!("waiting for a node to join in place of node {id}; the token expires in {minutes} min")
@@ -155,10 +157,29 @@ async fn replace(
     Ok(RepairOutcome::Replaced { new, settled })
 }
 
-/// Whether removing the node would leave fewer nodes than the replication factor.
-fn needs_replacement(id: u64, view: &ClusterView) -> bool {
+/// The replication factor, or one more than remain if those would have to delete telemetry. To find that out, it tries
+/// to start the removal.
+async fn nodes_needed(id: u64, client: &ApiClient, view: &ClusterView) -> usize {
+    let remaining = remaining_nodes(id, view);
+    let replication = usize::from(view.replication);
+    if remaining < replication {
+        return replication;
+    }
+    let body = RemoveBody {
+        dead: true,
+        force: false,
+    };
+    match client.remove_node(id, &body).await {
+        Err(error) if error.is_problem("removal-deletes-telemetry") => remaining + 1,
+        // `remove_dead` repeats the request, and reports any other failure.
+        _ => replication,
+    }
+}
+
+/// The number of members after the removal of the node.
+fn remaining_nodes(id: u64, view: &ClusterView) -> usize {
     let stays = |node: &&ClusterNodeView| node.id != id && !matches!(node.state.as_str(), "joining" | "leaving");
-    view.nodes.iter().filter(stays).count() < usize::from(view.replication)
+    view.nodes.iter().filter(stays).count()
 }
 
 /// Token and addresses that a new node needs to join.
@@ -292,7 +313,7 @@ mod tests {
             (vec![(1, "up"), (2, "damaged"), (3, "up"), (4, "up")], false),
             (vec![(1, "up"), (2, "damaged"), (3, "down"), (4, "up")], false),
         ] {
-            assert_eq!(needs_replacement(2, &view(&states, 3)), needed, "{states:?}");
+            assert_eq!(remaining_nodes(2, &view(&states, 3)) < 3, needed, "{states:?}");
         }
     }
 
