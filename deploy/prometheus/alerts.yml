@@ -275,13 +275,18 @@ groups:
           runbook: docs/operations.md#holdfastrefusals
 
       - alert: HoldfastQos0Dropped
-        # Closing connections and the status messages of applications lose publishes in normal operation. The series
-        # first appears with the first drop, which increase() alone would miss.
+        # Closing connections lose a few publishes in normal operation, and the status messages of applications are
+        # always dropped. A series first appears with the first drop, which increase() alone would miss.
         expr: |
           sum by (job, reason) (
             increase(holdfast_mqtt_publishes_dropped_total{reason!~"connection_closed|unconfirmed|back_end"}[15m]) > 0
             or (
               holdfast_mqtt_publishes_dropped_total{reason!~"connection_closed|unconfirmed|back_end"} > 0
+              unless holdfast_mqtt_publishes_dropped_total offset 15m
+            )
+            or increase(holdfast_mqtt_publishes_dropped_total{reason="connection_closed"}[15m]) > 100
+            or (
+              holdfast_mqtt_publishes_dropped_total{reason="connection_closed"} > 100
               unless holdfast_mqtt_publishes_dropped_total offset 15m
             )
           )

@@ -258,6 +258,20 @@ tests:
         alertname: HoldfastQos0Dropped
         exp_alerts: []
 
+  - name: a device that reconnects before its QoS 0 burst is stored
+    interval: 1m
+    input_series:
+      - series: 'holdfast_mqtt_publishes_dropped_total{job="holdfast", instance="a", reason="connection_closed"}'
+        values: '1x20 4000x20'
+    alert_rule_test:
+      - eval_time: 25m
+        alertname: HoldfastQos0Dropped
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: holdfast, reason: connection_closed }
+            exp_annotations:
+              summary: "holdfast has dropped QoS 0 messages: connection_closed"
+              runbook: docs/operations.md#holdfastqos0dropped
+
   - name: a profile that keeps failing to map messages
     interval: 1m
     input_series:
