@@ -95,9 +95,19 @@ pub(super) fn format_lag(records: Option<u64>) -> String {
 
 fn expiry_warning(group: &GroupView) -> Option<String> {
     let expired: u64 = group.cursors.iter().filter_map(|cursor| cursor.expired).sum();
+    // In a restored cluster, this count stands for the gap in the offsets.
+    let is_capped = group
+        .cursors
+        .iter()
+        .any(|it| it.expired == Some(cluster::api::FEED_GAP_MIN));
+    let count = if is_capped {
+        "an unknown number of".to_owned()
+    } else {
+        expired.to_string()
+    };
     (expired > 0).then(|| {
         format!(
-            "retention deleted {expired} records before group {} read them",
+            "retention deleted {count} records before group {} read them",
             group.name
         )
     })

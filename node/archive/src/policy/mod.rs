@@ -143,7 +143,8 @@ impl RetentionPolicy {
     /// What its rollups will lack once the raw rows have expired, one sentence each. It replaces `old`.
     fn rollup_warnings(&self, old: Option<&Self>) -> Vec<String> {
         let mut warnings = Vec::new();
-        if self.rollups.values().any(|keep_ms| *keep_ms > self.keep_ms) {
+        let is_unchanged = old.is_some_and(|old| old.keep_ms == self.keep_ms && old.rollups == self.rollups);
+        if !is_unchanged && self.rollups.values().any(|keep_ms| *keep_ms > self.keep_ms) {
             warnings.push(
                 "rollups include only JSON numbers, so booleans and numbers in quotes are lost when the raw rows \
                  expire, even in a retyped column; `holdfast archive status` shows the types of the fields"

@@ -88,7 +88,9 @@ fn rollups_that_outlive_the_raw_rows_have_a_warning() {
         (json!({"keep": "7d"}), 0),
         (json!({"rollups": [{"every": "1h"}]}), 0),
     ] {
-        let warnings = policy("p", spec.clone()).unwrap().rollup_warnings(None);
+        let policy = policy("p", spec.clone()).unwrap();
+        assert!(policy.rollup_warnings(Some(&policy)).is_empty(), "{spec}");
+        let warnings = policy.rollup_warnings(None);
         assert_eq!(warnings.len(), expected, "{spec}");
     }
 }

@@ -241,8 +241,8 @@ fn backlog_warning(edge: &EdgeView) -> Option<String> {
     }
     let findings = findings.join(", and ");
     Some(format!(
-        "edge {name} {findings}. Such records exist only in its data directory, so keep that until they are uploaded, \
-         if necessary after `holdfast edge create {name} --replace` and enrolling that directory again"
+        "edge {name} {findings}. Such records exist only in its data directory, so keep that until they are uploaded. \
+         To upload them, enroll that directory again with a new token"
     ))
 }
 
