@@ -110,6 +110,7 @@ def upgrade(copy: Installation) -> None:
 def restore(copy: Installation) -> None:
     with copy.upstream as upstream, copy.edge:
         shutil.rmtree(upstream.directory / "data")
+        upstream.issue_certificate()
         execute(
             upstream.binary,
             "backup",

@@ -93,7 +93,11 @@ DEVICES = [*PUMPS, "compressor", "sensor"]
 
 def documents(erasure: str) -> list[Document]:
     """The validities stay below the retention of feeds (7 days), erasures and SLOs (90), usage (400) and telemetry."""
-    rollup = "SELECT device, field, bucket, count, sum, min, max, first, last FROM telemetry_{} ORDER BY 1, 2, 3"
+    # A bucket can have several rows, one per stream and component.
+    rollup = (
+        "SELECT device, field, bucket, sum(count)::bigint AS n, sum(sum) AS total, min(min) AS low, max(max) AS high"
+        " FROM telemetry_{} GROUP BY 1, 2, 3 ORDER BY 1, 2, 3"
+    )
     now = urllib.parse.quote(datetime.now(UTC).isoformat(timespec="milliseconds"))
     registration = ("id", "status", "created_at", "updated_at", "gateway", "credentials")
     return [
@@ -110,7 +114,7 @@ def documents(erasure: str) -> list[Document]:
         Document("devices/pump-1/twin", fields=("model", "tags", "desired", "reported")),
         Document("devices/pump-1/twin", in_backup=False),
         Document("devices/pump-1/credentials"),
-        *(Document(f"feeds/telemetry/{shard}?from=oldest", 6, fields=("items",)) for shard in range(SHARDS)),
+        *(Document(f"feeds/telemetry/{shard}", 6) for shard in range(SHARDS)),
         Document("SELECT id, status, created_at, model, tags, desired FROM devices ORDER BY 1"),
         Document(
             "SELECT device, seq, time, enqueued_at, stream, content_type, message_id, properties, payload,"

@@ -56,21 +56,35 @@ class Node(Stamp):
     def read(self, document: Document) -> Any:
         if document.source.startswith("SELECT"):
             return self.api("POST", "sql", {"query": document.source}, document.tenant)["rows"]
+        if document.source.startswith("feeds/"):
+            return self.feed_records(document.source)
         content = self.api("GET", document.source, tenant=document.tenant)
         return {name: content[name] for name in document.fields} if document.fields else content
+
+    def feed_records(self, path: str) -> list[Any]:
+        """A page can end before the feed does."""
+        records: list[Any] = []
+        query = "from=oldest"
+        while (page := self.api("GET", f"{path}?{query}"))["items"]:
+            records += page["items"]
+            query = f"after={page['next']}"
+        return records
 
     def shift_ports(self, offset: int) -> None:
         text = re.sub(r"(?<=127\.0\.0\.1:)\d+", lambda port: str(int(port[0]) + offset), self.config.read_text())
         self.config.write_text(text)
 
-    def start(self) -> None:
-        # A fixture has no TLS certificate, because it would expire.
+    def issue_certificate(self) -> None:
+        """A fixture has no TLS certificate, because it would expire."""
         execute(
             *("openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256"),
             *("-nodes", "-subj", "/CN=node"),
             *("-addext", "subjectAltName=IP:127.0.0.1", "-keyout", "node-1.key", "-out", "node-1.pem"),
             cwd=self.directory,
         )
+
+    def start(self) -> None:
+        self.issue_certificate()
         log = self.directory / "node.log"
         with log.open("a") as output:
             command = [self.binary, "node", "--config", str(self.config)]
