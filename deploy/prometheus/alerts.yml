@@ -342,7 +342,7 @@ groups:
 
       - alert: HoldfastDeviceQuarantined
         # The counter reacts at once, and also exists in earlier versions.
-        expr: >-
+        expr: |
           max without (reason) (holdfast_node_unfit{reason="device_quarantined"}) == 1
           or increase(holdfast_devices_quarantined_total[10m]) > 0
         for: 0s

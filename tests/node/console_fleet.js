@@ -266,7 +266,7 @@ async function operations(page) {
 
   await api('POST', 'groups/etl/cursors', { topics: ['telemetry'], to: 'oldest' });
   await go(page, 'groups', 'Consumer groups');
-  await page.getByRole('row', { name: /^etl .* 5$/ }).waitFor();
+  await page.getByRole('row', { name: /^etl .* 5 0$/ }).waitFor();
   await eventually('the reset is audited', async () => (await api('GET', 'audit?object=consumer%20group%20etl')).items.length === 1);
   await go(page, 'usage?devices=5000', 'Usage');
   await region(page, 'Cost forecast').getByRole('cell', { name: '5,000', exact: true }).first().waitFor();
