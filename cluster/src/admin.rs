@@ -12,7 +12,6 @@ mod images;
 mod jobs;
 mod nodes;
 mod policies;
-mod removal_forecast;
 mod tenants;
 mod test_runs;
 mod tokens;
@@ -37,11 +36,11 @@ pub use fair_share::check_image_share;
 pub use hosts::ReplaceNode;
 pub use images::ImageChanged;
 pub use jobs::{ControlJob, CreateJob, JobControlAction, JobControlled, JobCreated, PutConfiguration};
+pub(crate) use nodes::target_placement;
 pub use nodes::{
     lacks_majority, NodeAdmitted, NodeJoinRequest, NodeRemovalStarted, RebalanceReplicas, RebalanceStarted, RemoveNode,
 };
 pub use policies::{ReadPolicy, StoredPolicy};
-pub use removal_forecast::RemovalForecast;
 pub use test_runs::{test_run_detail, TestLeaseAges, TestLeaseRequest};
 pub use tokens::{
     AddApiToken, AddFirstApiToken, ApiTokenAdded, CreateToken, RevokeApiToken, RevokeToken, TokenCreated, TokenRevoked,

@@ -127,7 +127,7 @@ pub struct EdgeAdmission {
     pub rejecting: Mutex<BTreeSet<DeviceId>>,
     /// Bytes that were deleted from the buffer, and whose space may not have returned yet.
     pub deleted_bytes: AtomicU64,
-    /// QoS 0 messages and wills that found no room, and that [`OutboxHeads::dropped`] does not include yet.
+    /// QoS 0 messages and wills that did not fit, and that [`OutboxHeads::dropped`] does not include yet.
     pub unrecorded_drops: AtomicU64,
     evaluated: EvaluatedMessages,
     shares: Mutex<DeviceShares>,

@@ -312,7 +312,7 @@ fn check_removal(
 }
 
 /// Computes the target placement for the current members.
-pub(super) fn target_placement(
+pub(crate) fn target_placement(
     catalog: &Catalog,
     replication_wanted: u8,
     leaving: Option<(NodeId, bool)>,

@@ -95,7 +95,7 @@ pub(super) fn format_lag(records: Option<u64>) -> String {
 
 fn expiry_warning(group: &GroupView) -> Option<String> {
     let expired: u64 = group.cursors.iter().filter_map(|cursor| cursor.expired).sum();
-    // In a restored cluster, this count stands for the gap in the offsets.
+    // In a restored cluster, this count is the cap for a gap in the offsets.
     let is_capped = group
         .cursors
         .iter()

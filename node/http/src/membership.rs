@@ -6,9 +6,9 @@ use actix_web::{web, HttpMessage as _, HttpResponse};
 use actors::id::NodeId;
 use cluster::admin::{
     AdminRejection, AdminRejectionKind, AdminRequest, AnyAdminRequest, AnyAdminResponse, CreateToken, NodeJoinRequest,
-    NodeRemovalStarted, RebalanceReplicas, RebalanceStarted, RemovalForecast, RemoveNode, ReplaceNode, RevokeToken,
-    TokenCreated,
+    NodeRemovalStarted, RebalanceReplicas, RebalanceStarted, RemoveNode, ReplaceNode, RevokeToken, TokenCreated,
 };
+use cluster::RemovalForecast;
 use node_api::membership::{
     AdmittedView, JoinNodeBody, JoinTokenBody, JoinTokenList, JoinTokenView, PeerView, RebalanceBody, RebalancingView,
     RemoveBody, RemovingView, ReplaceBody, ReplacingView,

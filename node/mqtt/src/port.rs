@@ -113,7 +113,7 @@ pub trait DevicePort: Send + Sync + 'static {
     fn edge_has_room(&self, _device: &DeviceId, _queue: Option<EdgeQueue>) -> bool {
         true
     }
-    /// Counts a QoS 0 publish for which the edge had no room.
+    /// Counts a QoS 0 publish that did not fit into the edge's buffer.
     fn count_edge_drop(&self) {}
     /// The cluster, while any of its tenants has an `ingest` SLO.
     fn ingest_slos(&self) -> Option<&cluster::Cluster> {

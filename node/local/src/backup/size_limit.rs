@@ -2,7 +2,20 @@
 
 use node_backup::restore::RestoredBackupState;
 use node_command::progress;
-use serde_json::Value;
+use serde::Deserialize;
+
+/// The part of the stored cluster settings that the warning needs.
+#[derive(Default, Deserialize)]
+struct SizeLimitSettings {
+    values: SizeLimitValues,
+}
+
+#[derive(Default, Deserialize)]
+struct SizeLimitValues {
+    /// As TOML.
+    #[serde(rename = "retention.telemetry_bytes")]
+    telemetry_bytes: Option<String>,
+}
 
 /// Prints and returns the warning. `file_limit` is the value of `retention.telemetry_bytes` in the node's file.
 pub(super) fn warn(restored: &RestoredBackupState, nodes: usize, file_limit: Option<u64>) -> Option<String> {
@@ -15,11 +28,11 @@ pub(super) fn warn(restored: &RestoredBackupState, nodes: usize, file_limit: Opt
 }
 
 fn describe(percent: usize, settings: Option<&str>, file_limit: Option<u64>) -> Option<String> {
-    let settings: Value = settings
+    let settings: SizeLimitSettings = settings
         .and_then(|text| serde_json::from_str(text).ok())
         .unwrap_or_default();
-    // A setting overrides the file. Its value is TOML.
-    let has_limit = match settings["values"]["retention.telemetry_bytes"].as_str() {
+    // A setting overrides the file.
+    let has_limit = match settings.values.telemetry_bytes {
         Some(value) => value.contains(|c: char| matches!(c, '1'..='9')),
         None => file_limit.is_some(),
     };

@@ -6,7 +6,7 @@ use actors::id::{NodeId, ShardId};
 use actors::level::Level;
 use actors::time::Timestamp;
 
-use super::nodes::target_placement;
+use crate::admin::target_placement;
 use crate::catalog::{CatalogCommand, NodeStage};
 use crate::node::reports;
 use crate::Cluster;
