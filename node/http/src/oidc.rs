@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use actix_web::cookie::{time, Cookie, SameSite};
+use actix_web::cookie_0_18::{time, Cookie, SameSite};
 use actix_web::http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, LOCATION};
 use actix_web::{web, HttpRequest, HttpResponse, ResponseError as _};
 use actors::audit::{bounded_text, AuditOrigin};
@@ -64,7 +64,7 @@ pub async fn login(app: web::Data<HttpAppState>, request: HttpRequest) -> HttpRe
         Ok(HttpResponse::Found()
             .insert_header((LOCATION, url))
             .insert_header((CACHE_CONTROL, "no-store"))
-            .cookie(cookie)
+            .cookie_0_18(cookie)
             .finish())
     };
     redirect.await.unwrap_or_else(error_page)
@@ -77,7 +77,7 @@ pub async fn callback(app: web::Data<HttpAppState>, request: HttpRequest) -> Htt
         let (provider, OidcCallbackParams { code, state, error }) = (provider(&app)?, params(&request)?);
         let mut cookie = state_cookie(&app, &request, String::new());
         let stored: Option<(AuthorizationState, Option<String>)> = request
-            .cookie(cookie.name())
+            .cookie_0_18(cookie.name())
             .and_then(|it| app.config.seal.open_for(BROWSER_FLOW, it.value()));
         let (flow, tenant) = stored
             .filter(|(flow, _)| Some(&flow.state) == state.as_ref())
@@ -107,8 +107,8 @@ pub async fn callback(app: web::Data<HttpAppState>, request: HttpRequest) -> Htt
         Ok(HttpResponse::Found()
             .insert_header((LOCATION, "/"))
             .insert_header((CACHE_CONTROL, "no-store"))
-            .cookie(session)
-            .cookie(cookie)
+            .cookie_0_18(session)
+            .cookie_0_18(cookie)
             .finish())
     };
     redirect.await.unwrap_or_else(error_page)
@@ -265,13 +265,13 @@ fn count(result: &'static str) {
 
 /// `Lax`, because the provider's site navigates to the callback.
 fn state_cookie<'a>(app: &HttpAppState, request: &HttpRequest, value: String) -> Cookie<'a> {
-    Cookie::build(format!("{}-oidc", app.config.seal.cookie()), value)
+    Cookie::build((format!("{}-oidc", app.config.seal.cookie()), value))
         .path(CALLBACK_PATH)
         .http_only(true)
         .same_site(SameSite::Lax)
         .secure(base_url(request).starts_with("https:"))
         .max_age(time::Duration::seconds(LOGIN_TTL.as_secs().cast_signed()))
-        .finish()
+        .build()
 }
 
 fn error_page(problem: HttpProblem) -> HttpResponse {

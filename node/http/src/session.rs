@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Duration;
 
-use actix_web::cookie::{time, Cookie, SameSite};
+use actix_web::cookie_0_18::{time, Cookie, SameSite};
 use actix_web::dev::ServiceRequest;
 use actix_web::http::header::AUTHORIZATION;
 use actix_web::http::Method;
@@ -79,7 +79,7 @@ fn open_cookie(app: &HttpAppState, request: &HttpRequest) -> Option<(String, Tim
         return None;
     }
     let seal = &app.config.seal;
-    let cookie = request.cookie(seal.cookie())?;
+    let cookie = request.cookie_0_18(seal.cookie())?;
     seal.open(cookie.value(), now())
 }
 
@@ -179,13 +179,13 @@ pub(crate) fn new_cookie<'a>(
 
 fn cookie<'a>(app: &HttpAppState, request: &HttpRequest, value: String, max_age: Duration) -> Cookie<'a> {
     let max_age = time::Duration::seconds(i64::try_from(max_age.as_secs()).unwrap_or(0));
-    Cookie::build(app.config.seal.cookie().to_owned(), value)
+    Cookie::build((app.config.seal.cookie().to_owned(), value))
         .path("/")
         .http_only(true)
         .same_site(SameSite::Strict)
         .secure(base_url(request).starts_with("https:"))
         .max_age(max_age)
-        .finish()
+        .build()
 }
 
 #[utoipa::path(post, path = "/api/v1/session", tag = "access", operation_id = "signIn",
@@ -198,7 +198,7 @@ pub async fn create(context: HttpRequestContext) -> Result<HttpResponse, HttpPro
     let sealed = sealed.map_err(|_| HttpProblem::new(ProblemKind::Internal, "failed to generate random bytes"))?;
     record_audit(&context);
     Ok(HttpResponse::Ok()
-        .cookie(cookie(&context.app, &context.request, sealed, SESSION))
+        .cookie_0_18(cookie(&context.app, &context.request, sealed, SESSION))
         .json(view(&context, Some(until))))
 }
 
@@ -234,7 +234,7 @@ pub async fn end(context: HttpRequestContext) -> Result<HttpResponse, HttpProble
         }
     }
     Ok(HttpResponse::NoContent()
-        .cookie(cookie(&context.app, &context.request, String::new(), Duration::ZERO))
+        .cookie_0_18(cookie(&context.app, &context.request, String::new(), Duration::ZERO))
         .finish())
 }
 
