@@ -377,7 +377,15 @@ impl EdgeEvent {
             Self::ConflictFound(new) => {
                 edge.conflicts
                     .retain(|old| (old.section, &old.path) != (new.section, &new.path));
-                push_bounded(&mut edge.conflicts, new.clone(), CONFLICTS_MAX);
+                // The conflicts of rules also guard upstream's values, so those of reports must not displace them.
+                let is_alike = |old: &TwinConflict| {
+                    (old.section == TwinSection::Reported) == (new.section == TwinSection::Reported)
+                };
+                if edge.conflicts.iter().filter(|old| is_alike(old)).count() >= CONFLICTS_MAX {
+                    let oldest = edge.conflicts.iter().position(is_alike);
+                    edge.conflicts.remove(oldest.unwrap_or(0));
+                }
+                edge.conflicts.push(new.clone());
             }
             Self::AlarmLinked { rule, number } => {
                 edge.alarms.retain(|(known, _)| known != rule);
