@@ -75,7 +75,8 @@ pub fn check_single_node(config: &NodeConfig, record: Option<&HostRecord>) -> Re
     }
 }
 
-/// Keeps the host file current from the moment when the cluster has formed, and reports a failure to write it.
+/// Keeps the host file current from the moment when the cluster has formed, and reports a failure to write it. An
+/// edge does not need the file.
 pub fn maintain(config: &NodeConfig, cluster: &Cluster) {
     let Some(file) = config.node.host_file.clone() else {
         return;
@@ -88,8 +89,8 @@ pub fn maintain(config: &NodeConfig, cluster: &Cluster) {
     };
     cluster.supervise_local(
         "the host file writer",
-        (file, base),
-        |cluster, (file, base)| async move {
+        (file, base, config.edge.is_none()),
+        |cluster, (file, base, is_needed)| async move {
             while cluster.catalog().shards.is_empty() {
                 tokio::time::sleep(FORMING_POLL_INTERVAL).await;
             }
@@ -107,7 +108,6 @@ pub fn maintain(config: &NodeConfig, cluster: &Cluster) {
                     let (path, wanted) = (file.clone(), record.clone());
                     let result = tokio::task::spawn_blocking(move || write(&path, &wanted)).await;
                     let failure = result.unwrap_or_else(|error| Err(io::Error::other(error))).err();
-                    let is_needed = !record.single_node;
                     written = failure.is_none().then_some(record);
                     let detail = failure.filter(|_| is_needed).map(|error| {
                         let file = file.display();
