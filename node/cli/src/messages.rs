@@ -14,6 +14,7 @@ use node_api::messages::{
 use node_api::telemetry::PropertyValues;
 use node_profiles::NAME_PROPERTY;
 use serde_json::json;
+use serde_json::value::RawValue;
 
 use super::device::{client, display_payload, show_device, DeviceArgs};
 use super::failure::{CliError, Exit};
@@ -245,7 +246,7 @@ fn show_queue(page: MessageList) -> Option<u64> {
             item.delivery_count.to_string(),
             item.enqueued_at,
             item.expires_at.unwrap_or_default(),
-            display_payload(item.payload.as_deref(), item.payload_base64.as_deref()),
+            display_message(item.payload.as_deref(), item.payload_base64.as_deref()),
         ]
     };
     let header = ["id", "state", "delivery_count", "enqueued_at", "expires_at", "payload"];
@@ -261,7 +262,7 @@ fn show_dead_letters(page: MessageList) -> Option<u64> {
             item.delivery_count.to_string(),
             item.enqueued_at,
             item.dead_at.unwrap_or_default(),
-            display_payload(item.payload.as_deref(), item.payload_base64.as_deref()),
+            display_message(item.payload.as_deref(), item.payload_base64.as_deref()),
         ]
     };
     let header = ["id", "reason", "delivery_count", "enqueued_at", "dead_at", "payload"];
@@ -319,4 +320,23 @@ fn ttl_secs(text: &str) -> Result<u32, String> {
         Err(_) => duration::parse(text)?.as_millis().div_ceil(1000) as u64,
     };
     u32::try_from(secs).map_err(|_| "is too long".to_owned())
+}
+
+/// Like [`display_payload`], but decodes printable text, such as the `ON` for a plug.
+fn display_message(json: Option<&RawValue>, base64: Option<&str>) -> String {
+    let text = base64.and_then(|encoded| String::from_utf8(STANDARD.decode(encoded).ok()?).ok());
+    text.filter(|text| !text.trim_end().contains(char::is_control))
+        .unwrap_or_else(|| display_payload(json, base64))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_printable_text_is_decoded() {
+        for (base64, expected) in [("T04=", "ON"), ("AAE=", "AAE="), ("/w==", "/w==")] {
+            assert_eq!(display_message(None, Some(base64)), expected);
+        }
+    }
 }

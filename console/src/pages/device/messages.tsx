@@ -16,6 +16,13 @@ const POLL_MS = 3_000;
 
 const base64 = (text: string) => btoa(Array.from(new TextEncoder().encode(text), (byte) => String.fromCharCode(byte)).join(''));
 
+/** A Base64 payload as text if it is printable, and otherwise unchanged. */
+function readable(encoded: string | null | undefined) {
+  if (!encoded) return encoded;
+  const text = new TextDecoder().decode(Uint8Array.from(atob(encoded), (char) => char.charCodeAt(0)));
+  return /[\p{Cc}\uFFFD]/u.test(text.trimEnd()) ? encoded : text;
+}
+
 export function Messages({ id, hasProfile }: { id: string; hasProfile: boolean }) {
   const can = usePermissions();
   const path = `/api/v1/devices/${encodeSegment(id)}/messages`;
@@ -29,7 +36,7 @@ export function Messages({ id, hasProfile }: { id: string; hasProfile: boolean }
   const each = (message: Message) => encodeSegment(message.message_id);
   const common: Column<Message>[] = [
     { title: 'ID', cell: ({ message_id }) => message_id },
-    { title: 'Payload', cell: ({ payload, payload_base64 }) => <code>{short(payload ?? payload_base64)}</code> },
+    { title: 'Payload', cell: ({ payload, payload_base64 }) => <code>{short(payload ?? readable(payload_base64))}</code> },
     { title: 'Queued', cell: ({ enqueued_at }) => <RelativeTime at={enqueued_at} /> },
     { title: 'Delivery attempts', cell: ({ delivery_count }) => delivery_count, isNumeric: true },
   ];
