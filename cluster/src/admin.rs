@@ -39,6 +39,7 @@ pub use jobs::{ControlJob, CreateJob, JobControlAction, JobControlled, JobCreate
 pub(crate) use nodes::target_placement;
 pub use nodes::{
     lacks_majority, NodeAdmitted, NodeJoinRequest, NodeRemovalStarted, RebalanceReplicas, RebalanceStarted, RemoveNode,
+    REPLICATION_RANGE,
 };
 pub use policies::{ReadPolicy, StoredPolicy};
 pub use test_runs::{test_run_detail, TestLeaseAges, TestLeaseRequest};

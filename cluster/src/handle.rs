@@ -15,7 +15,7 @@ pub(crate) mod logins;
 pub(crate) mod merged;
 mod methods;
 mod modules;
-pub(crate) mod removal_forecast;
+pub(crate) mod retention_forecast;
 pub(crate) mod search;
 mod shutdown;
 mod slos;

@@ -53,7 +53,7 @@ pub use cluster_base::{address, aligned_tick, faults, task_panics};
 pub use cluster_storage as storage;
 pub use cluster_transport as transport;
 pub use erasure::{ErasureMatcher, ErasureVerdict};
-pub use handle::{logins::LoginClaim, removal_forecast::RemovalForecast, Cluster};
+pub use handle::{logins::LoginClaim, retention_forecast::RetentionForecast, Cluster};
 pub use node::rejoin;
 pub use node::replicas::own_version;
 pub use router::TraceSource;

@@ -164,6 +164,9 @@ impl AdminRequest for RemoveNode {
     }
 }
 
+/// The valid numbers of voters per shard.
+pub const REPLICATION_RANGE: std::ops::RangeInclusive<u8> = 1..=7;
+
 /// Moves replicas until they are evenly distributed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RebalanceReplicas {
@@ -182,7 +185,7 @@ impl AdminRequest for RebalanceReplicas {
 
     async fn decide(self, admin: &CatalogAdmin) -> Result<RebalanceStarted, AdminError> {
         let replication = self.replication;
-        if replication.is_some_and(|requested| !(1..=7).contains(&requested)) {
+        if replication.is_some_and(|requested| !REPLICATION_RANGE.contains(&requested)) {
             return Err(rejected(AdminRejectionKind::Invalid, "replication must be 1 to 7"));
         }
         for _ in 0..ATTEMPTS_MAX {

@@ -76,6 +76,9 @@ pub struct RebalanceBody {
     /// The new replication factor, 1 to 7. The number of nodes limits the actual replica count.
     #[serde(default)]
     pub replication: Option<u8>,
+    /// Add replicas even if the nodes must then delete telemetry to meet `retention.telemetry_bytes`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub force: bool,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
@@ -84,6 +87,9 @@ pub struct RebalancingView {
     pub replicas: u32,
     /// The replication factor.
     pub replication: u8,
+    /// How the new placement affects retention by size.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]

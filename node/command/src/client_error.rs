@@ -165,6 +165,10 @@ fn from_response(response: &ErrorResponse) -> CliError {
         409 if response.is("cluster-conflict") || response.is("removal-deletes-telemetry") => {
             (Exit::BadInput, "nothing was changed; resolve the conflict and retry")
         }
+        409 if response.is("rebalance-deletes-telemetry") => (
+            Exit::BadInput,
+            "raise the limit with `holdfast settings set retention.telemetry_bytes SIZE`",
+        ),
         409 if response.is("managed") => (
             Exit::BadInput,
             "`holdfast configuration explain DEVICE` shows which configuration manages each setting",

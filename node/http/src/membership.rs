@@ -7,8 +7,9 @@ use actors::id::NodeId;
 use cluster::admin::{
     AdminRejection, AdminRejectionKind, AdminRequest, AnyAdminRequest, AnyAdminResponse, CreateToken, NodeJoinRequest,
     NodeRemovalStarted, RebalanceReplicas, RebalanceStarted, RemoveNode, ReplaceNode, RevokeToken, TokenCreated,
+    REPLICATION_RANGE,
 };
-use cluster::RemovalForecast;
+use cluster::RetentionForecast;
 use node_api::membership::{
     AdmittedView, JoinNodeBody, JoinTokenBody, JoinTokenList, JoinTokenView, PeerView, RebalanceBody, RebalancingView,
     RemoveBody, RemovingView, ReplaceBody, ReplacingView,
@@ -68,17 +69,13 @@ pub async fn remove(
         Ok(services) => services.cluster.forecast_removal(node).await,
         Err(_) => None,
     };
-    let warnings = match forecast {
-        Some(RemovalForecast::Deletes(effect)) if !force => {
-            let detail = format!(
-                "node {node} was not removed: {effect}. Raise the limit or add a node first, or accept the loss with \
-                 --force of `holdfast cluster remove` (`force` in the API)"
-            );
-            return Err(HttpProblem::new(ProblemKind::RemovalDeletesTelemetry, detail));
-        }
-        Some(RemovalForecast::Deletes(warning) | RemovalForecast::Warning(warning)) => vec![warning],
-        None => Vec::new(),
-    };
+    let warnings = retention_warnings(forecast, force).map_err(|effect| {
+        let detail = format!(
+            "node {node} was not removed: {effect}. Raise the limit or add a node first, or accept the loss with \
+             --force of `holdfast cluster remove` (`force` in the API)"
+        );
+        HttpProblem::new(ProblemKind::RemovalDeletesTelemetry, detail)
+    })?;
     let NodeRemovalStarted { node } = admin(&context, RemoveNode { node, dead }).await?;
     Ok(HttpResponse::Accepted().json(RemovingView {
         node,
@@ -109,11 +106,38 @@ fn parse_node(id: &str) -> Result<NodeId, HttpProblem> {
 
 #[utoipa::path(post, path = "/api/v1/cluster/rebalance", tag = "cluster", operation_id = "rebalance",
     request_body(content = RebalanceBody, description = "May be empty"),
-    responses((status = 202, description = "Replicas are moved until they are evenly distributed; see GET /api/v1/cluster", body = RebalancingView)))]
+    responses((status = 202, description = "Replicas are moved until they are evenly distributed; see GET /api/v1/cluster", body = RebalancingView),
+        (status = 409, description = "Additional replicas would delete telemetry, and `force` is not set")))]
 pub async fn rebalance(context: HttpRequestContext, body: HttpRequestBody) -> Result<HttpResponse, HttpProblem> {
-    let RebalanceBody { replication } = optional(&body)?;
+    let RebalanceBody { replication, force } = optional(&body)?;
+    // The catalog rejects any other factor.
+    let is_valid = replication.is_none_or(|it| REPLICATION_RANGE.contains(&it));
+    let forecast = match context.data_services() {
+        Ok(services) if is_valid => services.cluster.forecast_rebalance(replication).await,
+        _ => None,
+    };
+    let warnings = retention_warnings(forecast, force).map_err(|effect| {
+        let detail = format!(
+            "no replicas were moved: {effect}. Raise the limit and run `holdfast cluster rebalance`, or accept the loss \
+             with its --force (`force` in the API)"
+        );
+        HttpProblem::new(ProblemKind::RebalanceDeletesTelemetry, detail)
+    })?;
     let RebalanceStarted { replicas, replication } = admin(&context, RebalanceReplicas { replication }).await?;
-    Ok(HttpResponse::Accepted().json(RebalancingView { replicas, replication }))
+    Ok(HttpResponse::Accepted().json(RebalancingView {
+        replicas,
+        replication,
+        warnings,
+    }))
+}
+
+/// The warnings for a change of the placement. The error is the effect for which the change is refused.
+fn retention_warnings(forecast: Option<RetentionForecast>, force: bool) -> Result<Vec<String>, String> {
+    match forecast {
+        Some(RetentionForecast::Deletes(effect)) if !force => Err(effect),
+        Some(RetentionForecast::Deletes(warning) | RetentionForecast::Warning(warning)) => Ok(vec![warning]),
+        None => Ok(Vec::new()),
+    }
 }
 
 #[utoipa::path(post, path = "/api/v1/cluster/tokens", tag = "cluster", operation_id = "createJoinToken",

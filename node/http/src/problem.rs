@@ -122,6 +122,7 @@ kinds! {
     MessageIdTaken = 409 "message-id-taken" "Another message has this id";
     ClusterConflict = 409 "cluster-conflict" "The cluster's state does not allow this";
     RemovalDeletesTelemetry = 409 "removal-deletes-telemetry" "The remaining nodes would delete telemetry";
+    RebalanceDeletesTelemetry = 409 "rebalance-deletes-telemetry" "Additional replicas would delete telemetry";
     LeasesFull = 409 "leases-full" "The node's limit on fault leases is reached";
     DrillRunning = 409 "drill-running" "Another drill is running";
     BackupNotConfigured = 409 "no-depot" "Backups are not configured";

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use node_api::client::ApiClient;
 use node_api::cluster::ClusterView;
+use node_api::membership::RebalanceBody;
 use node_command::failure::{CliError, Exit};
 use node_command::progress::ProgressLine;
 
@@ -38,7 +39,7 @@ pub async fn add_nodes(dir: &Path, count: u16, zone: Option<&str>, rebalances: b
     let client = any_node(&directory)?;
     let mut settled = false;
     if rebalances {
-        client.rebalance(None).await?;
+        rebalance::start(&client, &RebalanceBody::default()).await?;
         settled = matches!(
             rebalance::follow(&client, |_| true).await?,
             RebalanceOutcome::Settled(_)

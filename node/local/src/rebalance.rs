@@ -3,10 +3,11 @@
 
 use std::time::{Duration, Instant};
 
-use node_api::client::ApiClient;
+use node_api::client::{ApiClient, ApiResponse};
 use node_api::cluster::{ClusterView, ReplicaMoveView};
+use node_api::membership::{RebalanceBody, RebalancingView};
 use node_command::failure::{CliError, Exit};
-use node_command::progress::ProgressLine;
+use node_command::progress::{self, ProgressLine};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum time without a response from any node.
@@ -19,6 +20,19 @@ pub enum RebalanceOutcome {
     Settled(Box<ClusterView>),
     /// The user interrupted the command.
     Interrupted,
+}
+
+/// Starts the rebalance, and prints the cluster's warnings.
+pub async fn start(client: &ApiClient, body: &RebalanceBody) -> Result<ApiResponse<RebalancingView>, CliError> {
+    let started = client.rebalance(body).await?;
+    print_warnings(&started.body.warnings);
+    Ok(started)
+}
+
+pub(crate) fn print_warnings(warnings: &[String]) {
+    for warning in warnings {
+        progress::warn(&format!("warning: {warning}"));
+    }
 }
 
 /// Shows progress until the rebalance is complete and `done` returns true.

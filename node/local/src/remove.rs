@@ -4,9 +4,9 @@
 use actors::id::host_of;
 use node_api::client::ApiClient;
 use node_api::cluster::ClusterView;
-use node_api::membership::{RemoveBody, RemovingView};
+use node_api::membership::RemoveBody;
 use node_command::failure::CliError;
-use node_command::progress::{self, ProgressLine};
+use node_command::progress::ProgressLine;
 
 use crate::access::{client, ClusterAccess};
 use crate::directory::ClusterDirectory;
@@ -24,7 +24,7 @@ pub async fn remove_node(target: &ClusterAccess, id: u64, body: RemoveBody, wait
     }
     let mut removed = match client.remove_node(id, &body).await {
         Ok(response) => {
-            print_warnings(&response.body);
+            rebalance::print_warnings(&response.body.warnings);
             false
         }
         Err(error) if error.is_problem("node-not-found") && is_listed(target, id) => true,
@@ -42,12 +42,6 @@ pub async fn remove_node(target: &ClusterAccess, id: u64, body: RemoveBody, wait
         }
     }
     Ok(removed)
-}
-
-pub(crate) fn print_warnings(removing: &RemovingView) {
-    for warning in &removing.warnings {
-        progress::warn(&format!("warning: {warning}"));
-    }
 }
 
 /// Whether a local cluster's file lists the node. If the cluster no longer knows a listed node, an earlier removal

@@ -271,7 +271,7 @@ pub async fn remove_dead(client: &ApiClient, id: u64) -> Result<(), CliError> {
         let (dead, force) = (true, false);
         match client.remove_node(id, &RemoveBody { dead, force }).await {
             Ok(response) => {
-                crate::remove::print_warnings(&response.body);
+                rebalance::print_warnings(&response.body.warnings);
                 return Ok(());
             }
             // An earlier attempt removed it.

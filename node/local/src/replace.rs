@@ -8,7 +8,7 @@ use actors::id::{host_of, is_same_host};
 use cluster::NodeAddress;
 use node_api::client::ApiClient;
 use node_api::cluster::ClusterView;
-use node_api::membership::ReplaceBody;
+use node_api::membership::{RebalanceBody, ReplaceBody};
 use node_command::failure::{CliError, Exit};
 use toml_edit::{value, DocumentMut};
 
@@ -96,7 +96,7 @@ impl PendingReplacement {
             return Ok(true);
         }
         // A removed node has left no replicas to take over.
-        self.client.rebalance(None).await?;
+        rebalance::start(&self.client, &RebalanceBody::default()).await?;
         let outcome = rebalance::follow(&self.client, |_| true).await?;
         Ok(matches!(outcome, RebalanceOutcome::Settled(_)))
     }

@@ -22,9 +22,8 @@ impl ApiClient {
     }
 
     /// Starts to distribute the replicas evenly, optionally with a new replication factor.
-    pub async fn rebalance(&self, replication: Option<u8>) -> Result<ApiResponse<RebalancingView>, ClientError> {
-        let body = replication.map(|_| RebalanceBody { replication });
-        self.send_as(Method::POST, "/api/v1/cluster/rebalance", body.as_ref())
+    pub async fn rebalance(&self, body: &RebalanceBody) -> Result<ApiResponse<RebalancingView>, ClientError> {
+        self.send_as(Method::POST, "/api/v1/cluster/rebalance", Some(body))
             .await
     }
 

@@ -1,8 +1,8 @@
 //! Arguments and output of `cluster rebalance`.
 
 use clap::Args;
-use node_api::membership::RebalancingView;
-use node_local::rebalance::{follow, RebalanceOutcome};
+use node_api::membership::{RebalanceBody, RebalancingView};
+use node_local::rebalance::{follow, start, RebalanceOutcome};
 use serde_json::json;
 
 use crate::device::{client, ClusterTarget};
@@ -14,6 +14,9 @@ pub struct RebalanceArgs {
     /// New replication factor; limited by the number of nodes
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=7))]
     replication: Option<u8>,
+    /// Add replicas even if retention by size must then delete telemetry
+    #[arg(long)]
+    force: bool,
     /// Return immediately; the rebalance continues in the background
     #[arg(long)]
     no_wait: bool,
@@ -23,7 +26,11 @@ pub struct RebalanceArgs {
 
 pub async fn rebalance(args: RebalanceArgs, output: OutputMode) -> Result<(), CliError> {
     let client = client(&args.target)?;
-    let started = client.rebalance(args.replication).await?;
+    let body = RebalanceBody {
+        replication: args.replication,
+        force: args.force,
+    };
+    let started = start(&client, &body).await?;
     if args.no_wait {
         return match output {
             OutputMode::Table => {

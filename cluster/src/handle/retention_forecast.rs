@@ -1,4 +1,5 @@
-//! Predicts whether retention by size deletes telemetry when the other nodes take over the replicas of a removed node.
+//! Predicts whether retention by size deletes telemetry when nodes receive more replicas: those of a removed node, or
+//! those of a higher replication factor.
 
 use std::collections::BTreeMap;
 
@@ -15,23 +16,37 @@ const MIB: u64 = 1 << 20;
 /// The suggested limit leaves one part in this many for the telemetry that has arrived since the last count.
 const HEADROOM_DIVISOR: u64 = 16;
 
-/// The effect of a removal on the retained telemetry, as a message for the operator.
+/// The effect of a new placement on the retained telemetry, as a message for the operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum RemovalForecast {
-    /// Too few nodes would remain for the stored telemetry, or that cannot be ruled out yet.
+pub enum RetentionForecast {
+    /// The nodes would have too little room for the stored telemetry. For a removal, also if that is not known yet.
     Deletes(String),
     Warning(String),
 }
 
 impl Cluster {
     /// `None` without a size limit, or if the removal leaves as much space as before.
-    pub async fn forecast_removal(&self, node: NodeId) -> Option<RemovalForecast> {
-        let limit = self.policy().retention().limits.telemetry_bytes?;
-        let catalog = self.catalog();
-        if self.level() < Level::SIZE_RETENTION || catalog.stage(node) != Some(NodeStage::Member) {
+    pub async fn forecast_removal(&self, node: NodeId) -> Option<RetentionForecast> {
+        if self.catalog().stage(node) != Some(NodeStage::Member) {
             return None;
         }
-        let command = target_placement(&catalog, catalog.replication_wanted, Some((node, false)), Timestamp(0));
+        self.forecast_placement(None, Some(node)).await
+    }
+
+    /// `None` without a size limit, or if the telemetry fits. Without `replication`, the factor still rises to the
+    /// configured one once there are enough nodes.
+    pub async fn forecast_rebalance(&self, replication: Option<u8>) -> Option<RetentionForecast> {
+        self.forecast_placement(replication, None).await
+    }
+
+    async fn forecast_placement(&self, replication: Option<u8>, leaving: Option<NodeId>) -> Option<RetentionForecast> {
+        let limit = self.policy().retention().limits.telemetry_bytes?;
+        if self.level() < Level::SIZE_RETENTION {
+            return None;
+        }
+        let catalog = self.catalog();
+        let replication = replication.unwrap_or(catalog.replication_wanted);
+        let command = target_placement(&catalog, replication, leaving.map(|node| (node, false)), Timestamp(0));
         let CatalogCommand::SetTargets { shards: after, .. } = command else {
             return None;
         };
@@ -54,13 +69,15 @@ fn forecast(
     limit: u64,
     sizes: &BTreeMap<ShardId, u64>,
     (before, after): (ShardTargets<'_>, ShardTargets<'_>),
-) -> Option<RemovalForecast> {
+) -> Option<RetentionForecast> {
     let is_counted = sizes.len() >= after.len();
+    let replicas = |targets: ShardTargets<'_>| targets.iter().map(Vec::len).sum::<usize>();
+    let has_more_replicas = replicas(after) > replicas(before);
     let (before, after) = (bytes_by_node(before, sizes), bytes_by_node(after, sizes));
     let fullest = |nodes: &BTreeMap<NodeId, u64>| nodes.values().copied().max().unwrap_or(0);
     let (bytes, has_fewer_nodes) = (fullest(&after), after.len() < before.len());
     let usage = format!(
-        "the fullest node holds {} MiB of telemetry after the removal, and retention.telemetry_bytes is {} MiB",
+        "the fullest node holds {} MiB of telemetry after the change, and retention.telemetry_bytes is {} MiB",
         bytes.div_ceil(MIB),
         limit / MIB
     );
@@ -71,17 +88,24 @@ fn forecast(
             (bytes + bytes / HEADROOM_DIVISOR).div_ceil(MIB)
         );
         // The replacement of a node only distributes the shards differently, and must not delay a repair.
-        return Some(if has_fewer_nodes {
-            RemovalForecast::Deletes(text)
+        return Some(if has_fewer_nodes || has_more_replicas {
+            RetentionForecast::Deletes(text)
         } else {
-            RemovalForecast::Warning(text)
+            RetentionForecast::Warning(text)
         });
+    }
+    if has_more_replicas && !is_counted {
+        return Some(RetentionForecast::Warning(
+            "the nodes are still counting their telemetry; if the additional replicas exceed \
+             retention.telemetry_bytes, the oldest messages are deleted"
+                .to_owned(),
+        ));
     }
     has_fewer_nodes.then(|| {
         if is_counted {
-            RemovalForecast::Warning(format!("{usage}; fewer nodes retain less history under the same limit"))
+            RetentionForecast::Warning(format!("{usage}; fewer nodes retain less history under the same limit"))
         } else {
-            RemovalForecast::Deletes(
+            RetentionForecast::Deletes(
                 "the nodes are still counting their telemetry, so it is unknown whether the remaining ones would \
                  delete some to meet retention.telemetry_bytes; retry in a minute"
                     .to_owned(),
@@ -105,10 +129,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_removal_is_refused_only_if_it_deletes_telemetry() {
+    fn a_change_is_refused_only_if_it_deletes_telemetry() {
         let four: Vec<Vec<NodeId>> = vec![vec![1, 2, 3], vec![2, 3, 4], vec![3, 4, 1], vec![4, 1, 2]];
         let three: Vec<Vec<NodeId>> = vec![vec![1, 2, 3]; 4];
         let replaced: Vec<Vec<NodeId>> = vec![vec![1, 2, 4]; 4];
+        let unreplicated: Vec<Vec<NodeId>> = vec![vec![1], vec![2], vec![1], vec![2]];
         // Each counted shard has 16 MiB.
         let check = |limit_mib: u64, counted: u16, before: &[Vec<NodeId>], after: &[Vec<NodeId>]| {
             let sizes: BTreeMap<_, _> = (0..counted).map(|shard| (ShardId(shard), 16 * MIB)).collect();
@@ -119,6 +144,10 @@ mod tests {
             (check(68, 4, &four, &three), "Some(Warning", "holds 64 MiB"),
             (check(48, 0, &four, &three), "Some(Deletes", "still counting"),
             (check(63, 4, &three, &replaced), "None", "None"),
+            (check(48, 4, &unreplicated, &three), "Some(Deletes", "a limit of 68MiB"),
+            (check(64, 4, &unreplicated, &three), "None", "None"),
+            (check(48, 0, &unreplicated, &three), "Some(Warning", "still counting"),
+            (check(48, 4, &three, &four), "None", "None"),
         ] {
             assert!(found.starts_with(kind) && found.contains(part), "{found}");
         }
