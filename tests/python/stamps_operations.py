@@ -382,6 +382,32 @@ def automation(eu: Stamp, us: Stamp) -> None:
     assert {it for it in conflicts if it[0]} == expected | {("scrapped", "registration")}, conflicts
 
 
+def group_windows(eu: Stamp, us: Stamp) -> None:
+    """Every window of the next five minutes overlaps the failover."""
+    start(eu, us, "acme")
+    window = {"per": "tags.site", "window": {"hopping": ["5m", "10s"]}}
+    eu.request("PATCH", "/api/v1/devices/pump-1/twin", {"tags": {"site": "a"}}, "acme")
+    for name, condition in (("hot", "max(body.t) > 80"), ("few", "count(body.t) = 1")):
+        eu.request("PUT", f"/api/v1/rules/{name}", window | {"raise": condition}, "acme")
+    for active, standby in ((eu, us), (us, eu)):  # A switchover waits until the standby has everything.
+        active.run("tenant", "switchover", "acme", "--to", standby.name)
+    eu.signal(signal.SIGKILL)
+    us.run("tenant", "failover", "acme", "--accept-data-loss")
+    eventually("us serves the tenant", lambda: us.is_ready("acme"))
+    us.request("POST", TELEMETRY, {"t": 99}, "acme")
+
+    def raised() -> list[str]:
+        return [it["rule"] for it in us.request("GET", "/api/v1/alarms", tenant="acme")["items"]]
+
+    def reasons(rule: str) -> list[str]:
+        watch = us.request("GET", f"/api/v1/rules/{rule}", tenant="acme")["watch"]
+        return [it["reason"] for it in watch["unevaluated"]]
+
+    eventually("the reading raises an alarm", raised)
+    eventually("the windows are reported", lambda: reasons("few") == reasons("hot") == ["incomplete_window"])
+    assert raised() == ["hot"]
+
+
 def production(eu: Stamp, us: Stamp) -> None:
     """Separate CAs, secrets and root keys, and the default addresses."""
 
@@ -426,5 +452,6 @@ def production(eu: Stamp, us: Stamp) -> None:
 
 if __name__ == "__main__":
     run_scenario(
-        [production, rebuilt, restored, rolled_back, witness, kafka_redirect, unnamed, automation], sys.argv[1:]
+        [production, rebuilt, restored, rolled_back, witness, kafka_redirect, unnamed, automation, group_windows],
+        sys.argv[1:],
     )

@@ -129,6 +129,11 @@ fn a_failback_keeps_newer_data_raises_open_alarms_and_repeats_no_action_of_a_job
 }
 
 #[test]
+fn a_group_rule_raises_alarms_in_a_window_that_overlaps_a_failover() {
+    run_script("HOLDFAST_PYTHON", "stamps_operations.py", "group_windows");
+}
+
+#[test]
 fn production_stamps_link_and_redirect_over_tls() {
     run_script("HOLDFAST_PYTHON", "stamps_operations.py", "production");
 }

@@ -168,6 +168,11 @@ impl Expr {
         has
     }
 
+    /// Whether missing readings can make the condition true by lowering a `count` or changing a `sum`.
+    pub fn depends_on_totals(&self) -> bool {
+        self.0.depends_on_totals()
+    }
+
     pub fn has_aggregates(&self) -> bool {
         self.0.has_aggregates()
     }
@@ -272,6 +277,29 @@ impl ExprNode {
             }
             !is_fact
         });
+    }
+
+    fn depends_on_totals(&self) -> bool {
+        use ComparisonOp::{Greater, GreaterOrEqual, Less, LessOrEqual};
+        match self {
+            Self::All(nodes) | Self::Any(nodes) => nodes.iter().any(Self::depends_on_totals),
+            Self::Compare(larger, Greater | GreaterOrEqual, bound)
+            | Self::Compare(bound, Less | LessOrEqual, larger)
+                if matches!(**larger, Self::Aggregate(Aggregate::Count, ..)) =>
+            {
+                bound.has_totals()
+            }
+            _ => self.has_totals(),
+        }
+    }
+
+    fn has_totals(&self) -> bool {
+        let mut found = false;
+        self.walk(&mut |node| {
+            found |= matches!(node, Self::Aggregate(Aggregate::Count | Aggregate::Sum, ..));
+            true
+        });
+        found
     }
 
     pub(super) fn has_aggregates(&self) -> bool {

@@ -504,6 +504,11 @@ impl Rule {
         lookups.filter_map(|name| name.steps.into_iter().next()).collect()
     }
 
+    /// See [`Expr::depends_on_totals`].
+    pub fn raises_on_totals(&self) -> bool {
+        self.raise.as_ref().is_some_and(Expr::depends_on_totals)
+    }
+
     pub fn detects_anomalies(&self) -> bool {
         self.detection.is_some()
     }

@@ -35,10 +35,12 @@ pub enum SkipReason {
     TooManyGroups,
     /// Counts readings from an edge whose hold cannot be decided exactly. Requires the same level as `MixedSeries`.
     Overtaken,
+    /// Counts windows of a group rule. Requires the same level as `MixedSeries`.
+    IncompleteWindow,
 }
 
 impl SkipReason {
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 13] = [
         Self::Late,
         Self::UnreadableTime,
         Self::WrongType,
@@ -51,11 +53,15 @@ impl SkipReason {
         Self::MixedSeries,
         Self::TooManyGroups,
         Self::Overtaken,
+        Self::IncompleteWindow,
     ];
 
     /// Whether nodes below [`crate::level::Level::PROFILES`] fail to read it.
     pub fn needs_profiles_level(self) -> bool {
-        matches!(self, Self::MixedSeries | Self::TooManyGroups | Self::Overtaken)
+        matches!(
+            self,
+            Self::MixedSeries | Self::TooManyGroups | Self::Overtaken | Self::IncompleteWindow
+        )
     }
 
     /// The name used in the API and in metrics.
@@ -73,6 +79,7 @@ impl SkipReason {
             Self::MixedSeries => "mixed_series",
             Self::TooManyGroups => "too_many_groups",
             Self::Overtaken => "overtaken",
+            Self::IncompleteWindow => "incomplete_window",
         }
     }
 
@@ -91,6 +98,7 @@ impl SkipReason {
             Self::MixedSeries => "one component or stream ended the condition of another",
             Self::TooManyGroups => "the rule has too many groups, so no group was evaluated",
             Self::Overtaken => "an edge uploaded newer readings first, so the hold may be wrong; use one priority",
+            Self::IncompleteWindow => "a window lacks readings because of a failover or a restore",
         }
     }
 }

@@ -396,3 +396,19 @@ fn a_device_is_a_member_of_the_groups_whose_rules_select_it() {
         assert_eq!(groups, Vec::from_iter(group.map(|group| group_id("r", group))));
     }
 }
+
+#[test]
+fn only_a_total_that_missing_readings_can_make_true_needs_a_complete_window() {
+    for (raise, expected) in [
+        ("max(body.t) > 80", false),
+        ("avg(body.t) < 5 AND count(body.t) >= 3", false),
+        ("10 < count(body.t)", false),
+        ("count(body.t) < 10", true),
+        ("NOT (count(body.t) > 10)", true),
+        ("count(body.a) > count(body.b)", true),
+        ("max(body.t) > 80 OR sum(body.t) > 100", true),
+    ] {
+        let rule = json!({ "per": "tags.site", "window": { "tumbling": "1m" }, "raise": raise });
+        assert_eq!(rules(&[("r", rule)]).all[0].raises_on_totals(), expected, "{raise}");
+    }
+}

@@ -108,18 +108,11 @@ impl GroupEvaluator {
             let complete_since = queue.reset_at.max(*available_since).max(active_since);
             while let Some(oldest) = queue.pending.front().filter(|oldest| oldest.missing.is_empty()) {
                 let window = (oldest.window.from, oldest.window.to);
-                if rule.silent_ms.is_none() && failover.is_some_and(|it| overlaps_failover(window, it, active_since)) {
-                    tracing::warn!(
-                        rule = rule.name,
-                        "skipped a window of a group rule: it overlaps a failover"
-                    );
-                    queue.pop();
-                    continue;
-                }
+                let lacks_readings = failover.is_some_and(|it| overlaps_failover(window, it, active_since));
                 let evaluated = evaluate(
                     cluster,
                     (tenant, rules, rule),
-                    oldest,
+                    (oldest, lacks_readings),
                     complete_since,
                     &mut queue.raised,
                 );
@@ -194,10 +187,11 @@ fn check_group_limit(rule: &Rule, groups: usize) -> bool {
     false
 }
 
+/// `lacks_readings`: the window overlaps a failover.
 async fn evaluate(
     cluster: &Cluster,
     (tenant, rules, rule): (TenantId, &TenantRules, &Rule),
-    pending: &PendingWindow,
+    (pending, lacks_readings): (&PendingWindow, bool),
     complete_since: Timestamp,
     raised: &mut BTreeSet<String>,
 ) -> Result<(), CallError> {
@@ -206,7 +200,12 @@ async fn evaluate(
         return Ok(());
     }
     let window = (pending.window.from, pending.window.to);
-    if rule.silent_ms.is_none() && rules.restore.overlaps_outage(window, cluster.clock().now()) {
+    let is_restored = rules.restore.overlaps_outage(window, cluster.clock().now());
+    let is_incomplete = rule.silent_ms.is_none() && (lacks_readings || is_restored);
+    if is_incomplete && !groups.is_empty() {
+        rule.unevaluated.record(SkipReason::IncompleteWindow, "");
+    }
+    if is_incomplete && (is_restored || rule.raises_on_totals()) {
         return Ok(());
     }
     let mut verdicts: Vec<GroupVerdict> = pending
@@ -218,6 +217,7 @@ async fn evaluate(
     verdicts.retain(|verdict| raised.contains(&verdict.group) || alarmed.contains(&verdict.group));
     let gone = alarmed.iter().filter(|group| !groups.contains_key(*group));
     verdicts.extend(gone.map(|group| GroupVerdict::gone(&rule.name, group)));
+    verdicts.retain(|verdict| !is_incomplete || verdict.raise == Some(true));
     let has_event_time = rule.time.is_some() && cluster.level() >= Level::GROUP_EVENT_TIME;
     let calls = verdicts.into_iter().map(|verdict| async move {
         let group = DeviceKey::new(tenant, group_id(&verdict.rule, &verdict.group));
@@ -239,7 +239,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_windows_across_a_failover_are_skipped() {
+    fn only_the_windows_across_a_failover_lack_readings() {
         let failover = FailoverRecord {
             epoch: 2,
             at: Timestamp(100),

@@ -329,7 +329,7 @@ metrics_table! {
     RULE_UNEVALUATED Counter "holdfast_rule_unevaluated_total" ["tenant", "rule", "reason"] "readings"
         "Readings that a rule could not evaluate on this node: late, unreadable_time, wrong_type, missing_value, \
          missing_table, missing_row, arithmetic, too_many_rules, too_many_readings, too_many_groups, \
-         overtaken or mixed_series.";
+         incomplete_window, overtaken or mixed_series.";
     DESTINATION_FAILING Gauge "holdfast_destination_failing" ["tenant", "destination", "code"] "1"
         "1 while notifications to a destination fail, on the catalog's leader. The code is the receiver's HTTP or \
          SMTP status, or none.";
