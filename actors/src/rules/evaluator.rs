@@ -369,7 +369,7 @@ impl<'a> RuleEvaluator<'a> {
             RuleWindow::Session { gap_ms } => {
                 let last_active = self.track(&rule.name).and_then(|track| track.head.last_input_at);
                 if last_active.is_some_and(|at| self.pending_until(at, gap_ms).is_none()) {
-                    self.evaluate_window(rule, None, (Timestamp(0), Timestamp(u64::MAX)));
+                    self.evaluate_window(rule, (Timestamp(0), Timestamp(u64::MAX)));
                     let head = self
                         .track(&rule.name)
                         .map_or_else(RuleTimers::default, |track| track.head);

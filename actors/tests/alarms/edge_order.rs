@@ -9,7 +9,7 @@ use actors::device::{
 };
 use actors::edge::{
     EdgeCommand, EdgeContact, EdgeDirectory, EdgeEvent, EdgeOptions, EdgeQueue, RecordBody, RecordUpload, StateRecord,
-    EDGE_TIME_PROPERTY,
+    TwinConflict, EDGE_TIME_PROPERTY,
 };
 use actors::id::{DeviceId, DeviceKey, TenantId};
 use actors::level::Level;
@@ -121,29 +121,44 @@ impl Upstream {
         let start = NOW.minus_millis(10_000 * records.len() as u64);
         records.sort_unstable();
         for (queue, seq, value) in records {
-            let message = TelemetryMessage {
-                body: format!(r#"{{"t":{value}}}"#).into(),
-                properties: Vec::from_iter(has_markers.then(|| (EDGE_TIME_PROPERTY.to_owned(), format!("m{seq}")))),
-                ..TelemetryMessage::default()
-            };
             let at = match clock {
                 EdgeClock::Right => Some(start.plus_millis(10_000 * seq)),
                 EdgeClock::Equal => Some(start),
                 EdgeClock::Unset => None,
                 EdgeClock::Ahead => Some(NOW.plus_millis(86_400_000 + seq)),
             };
-            let upload = RecordUpload {
-                edge: edge(),
-                queue,
-                run: self.state.version,
-                records: vec![(seq, at, RecordBody::Telemetry(message))],
-            };
-            self.run(&EdgeCommand::Upload(upload).into());
+            self.upload_one((queue, seq, value), at, has_markers);
         }
         // The edge reports an empty backlog, and the timers run.
         self.now = self.now.plus_millis(2_000);
         self.watermark = self.now;
         self.run(&Command::ReadDevice);
+    }
+
+    fn upload_one(&mut self, (queue, seq, value): (EdgeQueue, u64, &str), at: Option<Timestamp>, has_marker: bool) {
+        let message = TelemetryMessage {
+            body: format!(r#"{{"t":{value}}}"#).into(),
+            properties: Vec::from_iter(has_marker.then(|| (EDGE_TIME_PROPERTY.to_owned(), format!("m{seq}")))),
+            ..TelemetryMessage::default()
+        };
+        let upload = RecordUpload {
+            edge: edge(),
+            queue,
+            run: self.state.version,
+            records: vec![(seq, at, RecordBody::Telemetry(message))],
+        };
+        self.run(&EdgeCommand::Upload(upload).into());
+    }
+
+    fn wait(&mut self, ms: u64) {
+        self.now = self.now.plus_millis(ms);
+        self.run(&Command::ReadDevice);
+    }
+
+    fn unevaluated(&self, reason: SkipReason) -> u64 {
+        let rules = self.policy.rules.for_tenant(TenantId::DEFAULT).unwrap();
+        let counts = rules.all[0].unevaluated.counts();
+        counts.iter().find(|it| it.reason == reason).map_or(0, |it| it.count)
     }
 
     /// The number of cleared alarms, and the state of the open one.
@@ -159,6 +174,7 @@ const HYSTERESIS: &str = r#"{"raise":"body.t > 80","clear":"body.t < 70"}"#;
 const LATCH: &str = r#"{"raise":"body.t > 80","latch":true}"#;
 const HOLD: &str = r#"{"raise":"body.t > 80","hold":"15s"}"#;
 const LAST: &str = r#"{"window":{"last":2},"raise":"avg(body.t) > 80"}"#;
+const LAST_WITH_HOLD: &str = r#"{"window":{"last":2},"raise":"avg(body.t) > 80","hold":"15s"}"#;
 const TUMBLING: &str = r#"{"window":{"tumbling":"2s"},"raise":"last(body.t) > 80"}"#;
 const EVENT_TIME: &str = r#"{"time":"device","raise":"body.t > 80"}"#;
 const ACTIVE: Option<AlarmState> = Some(AlarmState::Active);
@@ -278,13 +294,53 @@ fn a_hold_on_a_last_window_is_measured_by_the_times_of_the_edge() {
 }
 
 #[test]
+fn a_hold_waits_for_a_slow_upload() {
+    for rule in [HOLD, LAST_WITH_HOLD] {
+        for (value, expected) in [("20", None), ("95", ACTIVE)] {
+            let (mut upstream, start) = (Upstream::new(rule), NOW.minus_millis(60_000));
+            upstream.watermark = start;
+            for seq in 1..=2 {
+                upstream.upload_one((EdgeQueue::Normal, seq, "95"), Some(start), true);
+            }
+            upstream.wait(600_000);
+            assert_eq!(upstream.outcome(), (0, Some(AlarmState::Pending)), "{rule}");
+            upstream.upload_one((EdgeQueue::Normal, 3, value), Some(start.plus_millis(1_000)), true);
+            upstream.watermark = upstream.now;
+            upstream.wait(60_000);
+            assert_eq!(upstream.outcome(), (0, expected), "{rule} {value}");
+        }
+    }
+}
+
+#[test]
+fn an_alarm_that_the_backlog_disproves_is_reported() {
+    for rule in [HOLD, LAST_WITH_HOLD] {
+        for (ended_after_ms, expected) in [(14_000, 1), (16_000, 0)] {
+            let mut upstream = Upstream::new(rule);
+            upstream.watermark = NOW;
+            for seq in 1..=2 {
+                upstream.upload_one((EdgeQueue::Normal, seq, "95"), Some(NOW), true);
+            }
+            // The uplink fails.
+            upstream.wait(60_000);
+            assert_eq!(upstream.outcome(), (0, ACTIVE), "{rule}");
+            upstream.upload_one(
+                (EdgeQueue::Normal, 3, "20"),
+                Some(NOW.plus_millis(ended_after_ms)),
+                true,
+            );
+            assert_eq!(upstream.unevaluated(SkipReason::Late), expected, "{rule}");
+        }
+    }
+}
+
+#[test]
 fn a_hold_over_a_backlog_is_right_or_reported_as_overtaken() {
     let outcome = |rule: &str, readings: &str| {
         let mut upstream = Upstream::new(rule);
         upstream.upload(readings, EdgeClock::Right, true);
-        let rules = upstream.policy.rules.for_tenant(TenantId::DEFAULT).unwrap();
-        let counts = rules.get("r").unwrap().unevaluated.counts();
-        let is_reported = counts.iter().any(|it| it.reason == SkipReason::Overtaken);
+        assert_eq!(upstream.unevaluated(SkipReason::Late), 0, "{rule} {readings}");
+        let is_reported = upstream.unevaluated(SkipReason::Overtaken) > 0;
         (upstream.alarms.is_empty(), upstream.outcome().1.is_some(), is_reported)
     };
     let mut state = 1_u64;
@@ -411,10 +467,7 @@ fn a_backlog_that_a_time_window_skips_is_counted_as_late() {
         let mut upstream = Upstream::new(rule);
         upstream.now = upstream.now.plus_millis(wait_ms);
         upstream.upload("95 96", EdgeClock::Right, true);
-        let rules = upstream.policy.rules.for_tenant(TenantId::DEFAULT).unwrap();
-        let counts = rules.all[0].unevaluated.counts();
-        let late = counts.iter().find(|it| it.reason == SkipReason::Late);
-        assert_eq!(late.map_or(0, |it| it.count), expected, "{rule} {wait_ms}");
+        assert_eq!(upstream.unevaluated(SkipReason::Late), expected, "{rule} {wait_ms}");
     }
 }
 
@@ -448,4 +501,25 @@ fn a_backlog_that_replaces_a_later_direct_report_is_a_conflict() {
         let found = conflicts.map(|it| format!("{}: {} for {}", it.path.join("."), it.edge_value, it.upstream_value));
         assert_eq!(Vec::from_iter(found).join(", "), expected);
     }
+}
+
+#[test]
+fn the_conflicts_of_reports_do_not_displace_those_of_rules() {
+    let mut upstream = Upstream::new(THRESHOLD);
+    let sections = [TwinSection::Desired].into_iter().chain([TwinSection::Reported; 40]);
+    for (index, section) in sections.enumerate() {
+        let conflict = TwinConflict {
+            at: NOW,
+            section,
+            path: vec![format!("p{index}")],
+            edge_value: "1".to_owned(),
+            upstream_value: "2".to_owned(),
+            based_on: 1,
+            has_rule: true,
+        };
+        apply(&mut upstream.state, &EdgeEvent::ConflictFound(conflict).into(), NOW).unwrap();
+    }
+    let conflicts = &upstream.state.edge.as_ref().unwrap().conflicts;
+    let paths = Vec::from_iter(conflicts.iter().map(|it| it.path[0].as_str()));
+    assert_eq!((paths.len(), &paths[..2]), (17, &["p0", "p25"][..]));
 }

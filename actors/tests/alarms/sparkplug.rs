@@ -1,7 +1,7 @@
 //! Rules on Sparkplug B metrics, which a node reports only when they change.
 
-use actors::edge::{EdgeEvent, EdgeQueue, ReadingPosition};
-use actors::rules::Backtest;
+use actors::edge::{EdgeContact, EdgeEvent, EdgeQueue, ReadingPosition};
+use actors::rules::{evaluate_rules_after_outages, Backtest, RecentOutages};
 use actors::wire::codec;
 use prost::encoding::{bytes, double, string, uint64};
 
@@ -48,6 +48,35 @@ fn born(rule: Value, metrics: &[TestMetric]) -> RuleFixture {
 fn report(fixture: &mut RuleFixture, metrics: &[TestMetric]) -> Vec<&'static str> {
     fixture.execute(command("NDATA", metrics));
     fixture.changes()
+}
+
+/// Reports a metric that an edge has stored at `at`.
+fn upload(fixture: &mut RuleFixture, (queue, seq, at): (EdgeQueue, u64, Timestamp), metric: TestMetric) {
+    let (key, now, data) = (&fixture.key, fixture.now, command("NDATA", &[metric]));
+    let position = ReadingPosition {
+        queue,
+        is_former: false,
+        seq: Some(seq),
+        at: Some(at),
+    };
+    let mut events = decide(key, &fixture.state, &data, &fixture.policy, now).unwrap();
+    events.insert(0, EdgeEvent::ReadingPlaced(position).into());
+    for event in &events {
+        apply(&mut fixture.state, event, now).unwrap();
+    }
+    let (device, steps) = ((key, &mut fixture.state), ClockSteps::default());
+    let outages = RecentOutages {
+        edge: Some(EdgeContact::default()),
+        ..RecentOutages::NONE
+    };
+    fixture.events = evaluate_rules_after_outages(
+        &outages,
+        &mut fixture.cache,
+        device,
+        (&events, false),
+        (&fixture.rules, &steps),
+        now,
+    );
 }
 
 #[test]
@@ -150,6 +179,34 @@ fn a_metric_beside_a_last_window_changes_the_alarm() {
 }
 
 #[test]
+fn a_metric_beside_a_last_window_begins_and_ends_a_hold_by_the_times_of_the_edge() {
+    let rule = json!({ "window": { "last": 2 }, "raise": "avg(body.A) > 80 AND body.B > 100", "hold": "5s" });
+    for (duration_ms, expected) in [(4 * SEC, &["passed"][..]), (6 * SEC, &["raised", "cleared"])] {
+        let mut fixture = born(rule.clone(), &[("A", 90.0, 0), ("B", 0.0, 0)]);
+        fixture.state.edge.get_or_insert_default();
+        fixture.advance(MIN);
+        let start = Timestamp(START + SEC);
+        upload(&mut fixture, (EdgeQueue::Normal, 1, start), ("A", 95.0, 1));
+        upload(&mut fixture, (EdgeQueue::Normal, 2, start), ("B", 200.0, 2));
+        upload(
+            &mut fixture,
+            (EdgeQueue::Normal, 3, start.plus_millis(duration_ms)),
+            ("B", 0.0, 3),
+        );
+        assert_eq!(fixture.changes(), expected);
+    }
+}
+
+#[test]
+fn a_metric_that_a_message_lacks_is_not_counted_as_unevaluated() {
+    let rule = json!({ "window": { "tumbling": "5m" }, "raise": "avg(body.A) > 80 AND avg(body.B) > 100" });
+    let mut fixture = born(rule, &[("A", 0.0, 0), ("B", 0.0, 0)]);
+    report(&mut fixture, &[("A", 1.0, 1)]);
+    report(&mut fixture, &[("B", 1.0, 2)]);
+    assert_eq!(fixture.rules.all[0].unevaluated.counts(), []);
+}
+
+#[test]
 fn a_message_that_another_has_overtaken_restores_no_old_value() {
     let mut fixture = born(json!({ "raise": BOTH }), &[("A", 0.0, 0), ("B", 0.0, 0)]);
     for (queue, seq, metric, expected) in [
@@ -159,26 +216,8 @@ fn a_message_that_another_has_overtaken_restores_no_old_value() {
         (EdgeQueue::Normal, 4, ("B", 300.0, 4), ""),
         (EdgeQueue::Normal, 5, ("A", 10.0, 5), "cleared"),
     ] {
-        let (key, now, data) = (&fixture.key, fixture.now, command("NDATA", &[metric]));
-        let position = ReadingPosition {
-            queue,
-            is_former: false,
-            seq: Some(seq),
-            at: Some(now),
-        };
-        let mut events = decide(key, &fixture.state, &data, &fixture.policy, now).unwrap();
-        events.insert(0, EdgeEvent::ReadingPlaced(position).into());
-        for event in &events {
-            apply(&mut fixture.state, event, now).unwrap();
-        }
-        let (device, steps) = ((key, &mut fixture.state), ClockSteps::default());
-        fixture.events = evaluate_rules(
-            &mut fixture.cache,
-            device,
-            (&events, false),
-            (&fixture.rules, &steps),
-            now,
-        );
+        let now = fixture.now;
+        upload(&mut fixture, (queue, seq, now), metric);
         assert_eq!(fixture.changes().join(" "), expected, "{seq}");
     }
 }

@@ -6,11 +6,12 @@
 use super::super::context::RuleInput;
 use super::super::definition::RuleWindow;
 use super::super::verdict::RuleVerdict;
-use super::super::{Alarm, Pane, Rule, RuleTimers};
+use super::super::{Alarm, Pane, Rule, RuleTimers, SkipReason};
 use super::RuleEvaluator;
 use crate::device::Event;
 use crate::edge::{
-    EdgeEvent, EdgeQueue, Excursion, OrderedReading, OrderedReplay, ReadingPosition, RuleOrder, CLOCK_TOLERANCE_MS,
+    EdgeContact, EdgeEvent, EdgeQueue, Excursion, OrderedReading, OrderedReplay, ReadingPosition, RuleOrder,
+    CLOCK_TOLERANCE_MS,
 };
 use crate::event_time::TimeSource;
 use crate::time::Timestamp;
@@ -22,6 +23,8 @@ const BREAKS_MAX: usize = 64;
 /// The range of the interval at which a rule checks whether the edge has uploaded its backlog.
 const RECHECK_MS_MIN: u64 = 500;
 const RECHECK_MS_MAX: u64 = 60_000;
+const PREMATURE_DETAIL: &str =
+    "an alarm was raised before the edge uploaded the reading that ended its condition within the hold";
 
 /// Where a reading belongs among those that a rule has seen.
 #[derive(Clone, Copy)]
@@ -260,7 +263,13 @@ impl RuleEvaluator<'_> {
         (input, placement): (&RuleInput<'_>, Option<Placement>),
         values: &[Option<f64>],
     ) {
-        let Some(placement) = placement.filter(|_| values.iter().any(Option::is_some)) else {
+        if values.iter().all(Option::is_none) {
+            if self.changes_verdict_of_last_window(rule, input) {
+                self.evaluate_beside_window(rule, input, placement);
+            }
+            return rule.undecided.record(false);
+        }
+        let Some(placement) = placement else {
             return self.add_to_window(rule, input, values, None);
         };
         let (mut order, mut reading) = (self.take_order(rule), self.ordered(placement, (None, false), values));
@@ -285,6 +294,40 @@ impl RuleEvaluator<'_> {
             self.replay_reading(rule, &mut order, (reading, placement.newer), (input, String::new()));
         }
         self.put_order(order);
+    }
+
+    /// Evaluates a `last` window for a reading that changes only a metric beside it. Such a reading is not remembered,
+    /// because a replay would give it a place in the window.
+    fn evaluate_beside_window(&mut self, rule: &Rule, input: &RuleInput<'_>, placement: Option<Placement>) {
+        match placement {
+            Some(placement) if placement.newer > 0 => {
+                if rule.hold_ms > 0 {
+                    rule.unevaluated.record(SkipReason::Overtaken, self.key.device.as_str());
+                }
+            }
+            Some(placement) if rule.hold_ms > 0 => {
+                let mut order = self.take_order(rule);
+                self.end_passed_replay(rule, &mut order, placement);
+                let unbroken = self.advance_hold(rule, &mut order, placement);
+                self.evaluate_last_window(rule, input, Some(placement.at));
+                order.unbroken_since = self.alarm(&rule.name).map(|_| unbroken);
+                self.put_order(order);
+            }
+            _ => self.evaluate_last_window(rule, input, None),
+        }
+    }
+
+    /// Counts a reading from an edge that ends the condition within a hold which upstream's clock has already ended.
+    pub(super) fn count_premature_alarm(&self, rule: &Rule, verdict: &RuleVerdict) {
+        let (Some(false), Some(at), Some(alarm)) = (verdict.raise, verdict.since, self.alarm(&rule.name)) else {
+            return;
+        };
+        let hold = alarm.since..alarm.since.plus_millis(rule.hold_ms);
+        if hold.contains(&at) && alarm.raised_at.is_some_and(|raised_at| at < raised_at) {
+            let device = self.key.device.as_str();
+            rule.unevaluated
+                .record_with(SkipReason::Late, device, || PREMATURE_DETAIL.to_owned());
+        }
     }
 
     fn ordered(&self, placement: Placement, outcome: (Option<bool>, bool), values: &[Option<f64>]) -> OrderedReading {
@@ -384,14 +427,20 @@ impl RuleEvaluator<'_> {
     }
 
     /// When to check the hold of a pending alarm; `None` if it has elapsed. A hold that began in an edge's backlog ends
-    /// once the edge has uploaded that period, and at the latest when it has elapsed since the upload.
+    /// once the edge has uploaded that period. Unless the edge is still uploading the backlog of that outage, it ends at
+    /// the latest when it has elapsed since the upload.
     pub(super) fn hold_due(&self, rule: &Rule, alarm: &Alarm) -> Option<Timestamp> {
         let began_at = alarm.steps.first().map_or(alarm.since, |step| step.at);
         if began_at <= alarm.since || rule.silent_ms.is_some() || self.state.edge.is_none() {
             return self.pending_until(alarm.since, rule.hold_ms);
         }
-        let latest = self.pending_until(began_at, rule.hold_ms)?;
         let end = alarm.since.plus_millis(rule.hold_ms + CLOCK_TOLERANCE_MS);
+        let is_draining =
+            |edge: EdgeContact| alarm.since < edge.connected_at && edge.watermark < end.min(edge.connected_at);
+        if self.outages.edge.is_some_and(is_draining) {
+            return Some(self.recheck(began_at));
+        }
+        let latest = self.pending_until(began_at, rule.hold_ms)?;
         (self.edge_watermark() < end || self.is_replaying(rule)).then(|| latest.min(end.max(self.recheck(began_at))))
     }
 

@@ -25,7 +25,7 @@ fn retained_from(rule: &Rule, panes: &[Pane], begin: Timestamp) -> Timestamp {
 }
 
 impl RuleEvaluator<'_> {
-    /// Adds the values of a message to the window.
+    /// Adds the values of a message, of which there is at least one, to the window.
     /// `since` is the start of a hold that this reading begins in a `last` window; by default, the current time.
     pub(super) fn add_to_window(
         &mut self,
@@ -34,12 +34,6 @@ impl RuleEvaluator<'_> {
         values: &[Option<f64>],
         since: Option<Timestamp>,
     ) {
-        if values.iter().all(Option::is_none) {
-            if self.changes_verdict_of_last_window(rule, input) {
-                self.evaluate_window(rule, Some(input), (Timestamp(0), Timestamp(u64::MAX)));
-            }
-            return rule.undecided.record(false);
-        }
         if rule.time.is_some() && rule.per.is_none() {
             return match rule.window {
                 RuleWindow::Hopping { size_ms, hop_ms } => {
@@ -131,16 +125,20 @@ impl RuleEvaluator<'_> {
         self.update_track(rule, head, Some((from, Some(pane))));
         if let RuleWindow::Last(count) = rule.window {
             if self.track(&rule.name).is_some_and(|track| track.panes.len() == count) {
-                if let Some((verdict, _)) = self.window_verdict(rule, Some(input), (Timestamp(0), Timestamp(u64::MAX)))
-                {
-                    self.apply_verdict(rule, RuleVerdict { since, ..verdict });
-                }
+                self.evaluate_last_window(rule, input, since);
             }
         }
     }
 
+    /// `since` is as in [`Self::add_to_window`].
+    pub(super) fn evaluate_last_window(&mut self, rule: &Rule, input: &RuleInput<'_>, since: Option<Timestamp>) {
+        if let Some((verdict, _)) = self.window_verdict(rule, Some(input), (Timestamp(0), Timestamp(u64::MAX))) {
+            self.apply_verdict(rule, RuleVerdict { since, ..verdict });
+        }
+    }
+
     /// Whether a reading that adds nothing to a full `last` window reports a metric that the rule reads beside it.
-    fn changes_verdict_of_last_window(&self, rule: &Rule, input: &RuleInput<'_>) -> bool {
+    pub(super) fn changes_verdict_of_last_window(&self, rule: &Rule, input: &RuleInput<'_>) -> bool {
         let is_reported = |input: &TelemetryInput<'_>| {
             input.has_known_metrics() && rule.field_paths.iter().any(|path| input.has_field(path))
         };
@@ -149,17 +147,11 @@ impl RuleEvaluator<'_> {
             && self.head(rule).revision == rule.revision
             && rule.time.is_none()
             && !rule.uses_previous
-            && self.place(rule, input).is_none_or(|it| it.newer == 0)
     }
 
     /// Evaluates the panes between two times. Returns whether the window was empty.
-    pub(super) fn evaluate_window(
-        &mut self,
-        rule: &Rule,
-        input: Option<&RuleInput<'_>>,
-        window: (Timestamp, Timestamp),
-    ) -> bool {
-        let Some((verdict, is_empty)) = self.window_verdict(rule, input, window) else {
+    pub(super) fn evaluate_window(&mut self, rule: &Rule, window: (Timestamp, Timestamp)) -> bool {
+        let Some((verdict, is_empty)) = self.window_verdict(rule, None, window) else {
             return true;
         };
         self.apply_verdict(rule, verdict);
@@ -230,7 +222,7 @@ impl RuleEvaluator<'_> {
                 .iter()
                 .any(|pane| (window.0..until).contains(&pane.begin));
             let outage_end = restored.or(self.outages.overlapping(window).filter(|_| !has_data));
-            let is_empty = outage_end.is_none() && self.evaluate_window(rule, None, window);
+            let is_empty = outage_end.is_none() && self.evaluate_window(rule, window);
             let mut next = until.plus_millis(hop_ms);
             if let Some(end) = outage_end {
                 next = next.max(Timestamp(end.0 / hop_ms * hop_ms));
