@@ -187,6 +187,12 @@ fn check_group_limit(rule: &Rule, groups: usize) -> bool {
     false
 }
 
+/// An incomplete window may end a hold, but clears no alarm. It raises one unless missing readings may be the cause.
+fn restrict_to_incomplete_window(rule: &Rule, verdicts: &mut Vec<GroupVerdict>) {
+    verdicts.retain(|verdict| verdict.raise != Some(true) || !rule.raises_on_totals());
+    verdicts.iter_mut().for_each(|verdict| verdict.clear = false);
+}
+
 /// `lacks_readings`: the window overlaps a failover.
 async fn evaluate(
     cluster: &Cluster,
@@ -205,19 +211,23 @@ async fn evaluate(
     if is_incomplete && !groups.is_empty() {
         rule.unevaluated.record(SkipReason::IncompleteWindow, "");
     }
-    if is_incomplete && (is_restored || rule.raises_on_totals()) {
+    if is_incomplete && is_restored {
         return Ok(());
     }
     let mut verdicts: Vec<GroupVerdict> = pending
         .conclusive_groups(complete_since)
         .map(|(group, sums)| GroupVerdict::of(rule, group, sums, &rules.tables))
         .collect();
+    if is_incomplete {
+        restrict_to_incomplete_window(rule, &mut verdicts);
+    }
     let raises = verdicts.iter().filter(|verdict| verdict.raise == Some(true));
     raised.extend(raises.map(|verdict| verdict.group.clone()));
     verdicts.retain(|verdict| raised.contains(&verdict.group) || alarmed.contains(&verdict.group));
-    let gone = alarmed.iter().filter(|group| !groups.contains_key(*group));
+    let gone = alarmed
+        .iter()
+        .filter(|group| !is_incomplete && !groups.contains_key(*group));
     verdicts.extend(gone.map(|group| GroupVerdict::gone(&rule.name, group)));
-    verdicts.retain(|verdict| !is_incomplete || verdict.raise == Some(true));
     let has_event_time = rule.time.is_some() && cluster.level() >= Level::GROUP_EVENT_TIME;
     let calls = verdicts.into_iter().map(|verdict| async move {
         let group = DeviceKey::new(tenant, group_id(&verdict.rule, &verdict.group));
@@ -259,6 +269,24 @@ mod tests {
                 expected,
                 "{from}..{to}"
             );
+        }
+    }
+
+    #[test]
+    fn an_incomplete_window_ends_holds_but_clears_no_alarm() {
+        for (raise, expected) in [
+            ("max(body.t) > 80", &[(Some(true), false), (Some(false), false)][..]),
+            ("sum(body.t) < 80", &[(Some(false), false)]),
+        ] {
+            let text = format!(r#"{{"per":"tags.site","window":{{"tumbling":"10s"}},"raise":"{raise}"}}"#);
+            let rule = Rule::compile("r", 1, &text).unwrap().unwrap();
+            let mut verdicts = Vec::from_iter([true, false].map(|is_true| GroupVerdict {
+                raise: Some(is_true),
+                clear: !is_true,
+                ..GroupVerdict::gone("r", "a")
+            }));
+            restrict_to_incomplete_window(&rule, &mut verdicts);
+            assert_eq!(Vec::from_iter(verdicts.iter().map(|it| (it.raise, it.clear))), expected);
         }
     }
 
