@@ -8,10 +8,10 @@ use std::sync::{Mutex, PoisonError};
 
 use serde::{Deserialize, Serialize};
 
-use super::context::{EvalContext, EvalSubject, RuleInput};
+use super::context::{EvalContext, EvalSubject};
 use super::Rule;
 use crate::audit::truncate_utf8;
-use crate::expr::{Expr, NullCause, NullKind};
+use crate::expr::{AggregateInput, Expr, NullCause, NullKind};
 
 /// After this many readings, the example for a reason is replaced only once per this many.
 const EXAMPLE_INTERVAL: u64 = 64;
@@ -193,10 +193,10 @@ pub(super) fn selects(rule: &Rule, condition: &Expr, context: &EvalContext<'_>) 
 /// Counts, once, a reading that could not add `values` to a window. Missing values count only if all are missing,
 /// because devices may send the values of one rule in separate messages.
 pub(super) fn record_unaggregated(rule: &Rule, context: &EvalContext<'_>, values: &[Option<f64>]) {
-    let telemetry = context.input.and_then(RuleInput::telemetry);
-    let is_repeated = |expr| telemetry.is_some_and(|input| input.repeats(expr));
+    // A metric from an earlier message has a value, but does not add it again.
+    let is_null = |aggregate: &AggregateInput| aggregate.value(context).ok().flatten().is_none();
     let aggregates = rule.aggregates.iter().zip(values);
-    let failed = aggregates.filter(|(aggregate, value)| value.is_none() && !is_repeated(&aggregate.expr));
+    let failed = aggregates.filter(|(aggregate, value)| value.is_none() && is_null(aggregate));
     let causes = failed.filter_map(|(aggregate, _)| aggregate.expr.null_cause(context));
     let is_counted = |cause: &NullCause<'_>| cause.kind != NullKind::MissingValue || values.iter().all(Option::is_none);
     if let Some(cause) = causes.max_by_key(|cause| cause.kind).filter(is_counted) {

@@ -302,7 +302,7 @@ fn a_hold_waits_for_a_slow_upload() {
             for seq in 1..=2 {
                 upstream.upload_one((EdgeQueue::Normal, seq, "95"), Some(start), true);
             }
-            upstream.wait(600_000);
+            upstream.wait(70_000);
             assert_eq!(upstream.outcome(), (0, Some(AlarmState::Pending)), "{rule}");
             upstream.upload_one((EdgeQueue::Normal, 3, value), Some(start.plus_millis(1_000)), true);
             upstream.watermark = upstream.now;
@@ -310,6 +310,26 @@ fn a_hold_waits_for_a_slow_upload() {
             assert_eq!(upstream.outcome(), (0, expected), "{rule} {value}");
         }
     }
+}
+
+#[test]
+fn a_backlog_that_is_never_uploaded_delays_an_alarm_by_a_minute_at_most() {
+    let (mut upstream, start) = (Upstream::new(HOLD), NOW.minus_millis(60_000));
+    upstream.watermark = start;
+    upstream.upload_one((EdgeQueue::High, 2, "95"), Some(start), true);
+    (0..76).for_each(|_| upstream.wait(1_000));
+    assert_eq!(upstream.outcome(), (0, ACTIVE));
+}
+
+#[test]
+fn an_alarm_that_an_overtaken_reading_disproves_is_reported() {
+    let mut upstream = Upstream::new(HOLD);
+    upstream.watermark = NOW;
+    upstream.upload_one((EdgeQueue::High, 1, "95"), Some(NOW), true);
+    upstream.wait(60_000);
+    upstream.upload_one((EdgeQueue::High, 3, "95"), Some(NOW.plus_millis(50_000)), true);
+    upstream.upload_one((EdgeQueue::Normal, 2, "20"), Some(NOW.plus_millis(5_000)), true);
+    assert_eq!(upstream.unevaluated(SkipReason::Late), 1);
 }
 
 #[test]
@@ -339,8 +359,7 @@ fn a_hold_over_a_backlog_is_right_or_reported_as_overtaken() {
     let outcome = |rule: &str, readings: &str| {
         let mut upstream = Upstream::new(rule);
         upstream.upload(readings, EdgeClock::Right, true);
-        assert_eq!(upstream.unevaluated(SkipReason::Late), 0, "{rule} {readings}");
-        let is_reported = upstream.unevaluated(SkipReason::Overtaken) > 0;
+        let is_reported = upstream.unevaluated(SkipReason::Overtaken) + upstream.unevaluated(SkipReason::Late) > 0;
         (upstream.alarms.is_empty(), upstream.outcome().1.is_some(), is_reported)
     };
     let mut state = 1_u64;

@@ -198,12 +198,19 @@ fn a_metric_beside_a_last_window_begins_and_ends_a_hold_by_the_times_of_the_edge
 }
 
 #[test]
-fn a_metric_that_a_message_lacks_is_not_counted_as_unevaluated() {
+fn a_metric_that_a_message_lacks_is_missing_only_if_it_is_unknown() {
     let rule = json!({ "window": { "tumbling": "5m" }, "raise": "avg(body.A) > 80 AND avg(body.B) > 100" });
     let mut fixture = born(rule, &[("A", 0.0, 0), ("B", 0.0, 0)]);
     report(&mut fixture, &[("A", 1.0, 1)]);
     report(&mut fixture, &[("B", 1.0, 2)]);
     assert_eq!(fixture.rules.all[0].unevaluated.counts(), []);
+
+    let rule = json!({ "window": { "tumbling": "5m" }, "raise": "avg(body.Misspelled) > 80" });
+    let counts = born(rule, &[("A", 0.0, 0)]).rules.all[0].unevaluated.counts();
+    assert_eq!(
+        Vec::from_iter(counts.iter().map(|it| it.reason.name())),
+        ["missing_value"]
+    );
 }
 
 #[test]

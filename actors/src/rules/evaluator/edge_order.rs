@@ -23,6 +23,8 @@ const BREAKS_MAX: usize = 64;
 /// The range of the interval at which a rule checks whether the edge has uploaded its backlog.
 const RECHECK_MS_MIN: u64 = 500;
 const RECHECK_MS_MAX: u64 = 60_000;
+/// How much longer a hold waits while the edge uploads the backlog of an outage. `low` messages can take without bound.
+const DRAIN_WAIT_MS: u64 = 60_000;
 const PREMATURE_DETAIL: &str =
     "an alarm was raised before the edge uploaded the reading that ended its condition within the hold";
 
@@ -317,9 +319,9 @@ impl RuleEvaluator<'_> {
         }
     }
 
-    /// Counts a reading from an edge that ends the condition within a hold which upstream's clock has already ended.
-    pub(super) fn count_premature_alarm(&self, rule: &Rule, verdict: &RuleVerdict) {
-        let (Some(false), Some(at), Some(alarm)) = (verdict.raise, verdict.since, self.alarm(&rule.name)) else {
+    /// Counts a reading from an edge if it has ended the condition at `at`, within the hold of an alarm that is raised.
+    pub(super) fn count_premature_alarm(&self, rule: &Rule, verdict: &RuleVerdict, at: Timestamp) {
+        let (Some(false), Some(alarm)) = (verdict.raise, self.alarm(&rule.name)) else {
             return;
         };
         let hold = alarm.since..alarm.since.plus_millis(rule.hold_ms);
@@ -427,8 +429,8 @@ impl RuleEvaluator<'_> {
     }
 
     /// When to check the hold of a pending alarm; `None` if it has elapsed. A hold that began in an edge's backlog ends
-    /// once the edge has uploaded that period. Unless the edge is still uploading the backlog of that outage, it ends at
-    /// the latest when it has elapsed since the upload.
+    /// once the edge has uploaded that period. It ends at the latest when it has elapsed since the upload, or
+    /// [`DRAIN_WAIT_MS`] later if the edge is still uploading the backlog of that outage.
     pub(super) fn hold_due(&self, rule: &Rule, alarm: &Alarm) -> Option<Timestamp> {
         let began_at = alarm.steps.first().map_or(alarm.since, |step| step.at);
         if began_at <= alarm.since || rule.silent_ms.is_some() || self.state.edge.is_none() {
@@ -437,10 +439,12 @@ impl RuleEvaluator<'_> {
         let end = alarm.since.plus_millis(rule.hold_ms + CLOCK_TOLERANCE_MS);
         let is_draining =
             |edge: EdgeContact| alarm.since < edge.connected_at && edge.watermark < end.min(edge.connected_at);
-        if self.outages.edge.is_some_and(is_draining) {
-            return Some(self.recheck(began_at));
-        }
-        let latest = self.pending_until(began_at, rule.hold_ms)?;
+        let wait_ms = if self.outages.edge.is_some_and(is_draining) {
+            DRAIN_WAIT_MS
+        } else {
+            0
+        };
+        let latest = self.pending_until(began_at, rule.hold_ms + wait_ms)?;
         (self.edge_watermark() < end || self.is_replaying(rule)).then(|| latest.min(end.max(self.recheck(began_at))))
     }
 

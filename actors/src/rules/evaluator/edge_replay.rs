@@ -138,6 +138,7 @@ impl RuleEvaluator<'_> {
             _ => self.replay_values(rule, &mut replay, &reading, Some(input)),
         };
         if let Some(verdict) = verdict {
+            self.count_premature_alarm(rule, &verdict, reading.at);
             self.replay_verdict(rule, &mut replay, verdict, reading.at);
         }
         (replay.last, reading.is_raised) = (reading.position, replay.is_raised());

@@ -33,7 +33,9 @@ impl RuleEvaluator<'_> {
 
     /// Advances the rule's alarm according to a verdict.
     pub fn apply_verdict(&mut self, rule: &Rule, verdict: RuleVerdict) {
-        self.count_premature_alarm(rule, &verdict);
+        if let Some(at) = verdict.since {
+            self.count_premature_alarm(rule, &verdict, at);
+        }
         let now = verdict.at.unwrap_or(self.now);
         let open = self.alarm(&rule.name);
         let is_hold_elapsed = |alarm: &Alarm| match verdict.at {
