@@ -187,10 +187,15 @@ fn check_group_limit(rule: &Rule, groups: usize) -> bool {
     false
 }
 
-/// An incomplete window may end a hold, but clears no alarm. It raises one unless missing readings may be the cause.
-fn restrict_to_incomplete_window(rule: &Rule, verdicts: &mut Vec<GroupVerdict>) {
-    verdicts.retain(|verdict| verdict.raise != Some(true) || !rule.raises_on_totals());
-    verdicts.iter_mut().for_each(|verdict| verdict.clear = false);
+/// An incomplete window may end a hold, but clears no alarm.
+fn restrict_to_incomplete_window(verdicts: &mut Vec<GroupVerdict>, may_raise: bool) {
+    verdicts.retain(|verdict| may_raise || verdict.raise != Some(true));
+    for verdict in verdicts {
+        if std::mem::take(&mut verdict.is_gone) {
+            verdict.raise = Some(false);
+        }
+        verdict.clear = false;
+    }
 }
 
 /// `lacks_readings`: the window overlaps a failover.
@@ -211,23 +216,18 @@ async fn evaluate(
     if is_incomplete && !groups.is_empty() {
         rule.unevaluated.record(SkipReason::IncompleteWindow, "");
     }
-    if is_incomplete && is_restored {
-        return Ok(());
-    }
     let mut verdicts: Vec<GroupVerdict> = pending
         .conclusive_groups(complete_since)
         .map(|(group, sums)| GroupVerdict::of(rule, group, sums, &rules.tables))
         .collect();
+    let gone = alarmed.iter().filter(|group| !groups.contains_key(*group));
+    verdicts.extend(gone.map(|group| GroupVerdict::gone(&rule.name, group)));
     if is_incomplete {
-        restrict_to_incomplete_window(rule, &mut verdicts);
+        restrict_to_incomplete_window(&mut verdicts, !is_restored && !rule.raises_on_totals());
     }
     let raises = verdicts.iter().filter(|verdict| verdict.raise == Some(true));
     raised.extend(raises.map(|verdict| verdict.group.clone()));
     verdicts.retain(|verdict| raised.contains(&verdict.group) || alarmed.contains(&verdict.group));
-    let gone = alarmed
-        .iter()
-        .filter(|group| !is_incomplete && !groups.contains_key(*group));
-    verdicts.extend(gone.map(|group| GroupVerdict::gone(&rule.name, group)));
     let has_event_time = rule.time.is_some() && cluster.level() >= Level::GROUP_EVENT_TIME;
     let calls = verdicts.into_iter().map(|verdict| async move {
         let group = DeviceKey::new(tenant, group_id(&verdict.rule, &verdict.group));
@@ -274,19 +274,20 @@ mod tests {
 
     #[test]
     fn an_incomplete_window_ends_holds_but_clears_no_alarm() {
-        for (raise, expected) in [
-            ("max(body.t) > 80", &[(Some(true), false), (Some(false), false)][..]),
-            ("sum(body.t) < 80", &[(Some(false), false)]),
-        ] {
-            let text = format!(r#"{{"per":"tags.site","window":{{"tumbling":"10s"}},"raise":"{raise}"}}"#);
-            let rule = Rule::compile("r", 1, &text).unwrap().unwrap();
-            let mut verdicts = Vec::from_iter([true, false].map(|is_true| GroupVerdict {
-                raise: Some(is_true),
-                clear: !is_true,
-                ..GroupVerdict::gone("r", "a")
-            }));
-            restrict_to_incomplete_window(&rule, &mut verdicts);
-            assert_eq!(Vec::from_iter(verdicts.iter().map(|it| (it.raise, it.clear))), expected);
+        let gone = GroupVerdict::gone("r", "a");
+        let verdict = |is_true: bool, clear: bool| GroupVerdict {
+            raise: Some(is_true),
+            clear,
+            is_gone: false,
+            ..gone.clone()
+        };
+        let (raises, passes) = (verdict(true, false), verdict(false, false));
+        for may_raise in [true, false] {
+            let mut verdicts = vec![verdict(false, true), gone.clone(), raises.clone()];
+            restrict_to_incomplete_window(&mut verdicts, may_raise);
+            let mut expected = vec![passes.clone(); 2];
+            expected.extend(may_raise.then(|| raises.clone()));
+            assert_eq!(verdicts, expected);
         }
     }
 
