@@ -4,6 +4,7 @@
 
 mod detectors;
 mod edge;
+mod edge_lateness;
 mod edge_order;
 mod edge_replay;
 mod edits;
@@ -411,6 +412,9 @@ impl<'a> RuleEvaluator<'a> {
                     ..RuleVerdict::default()
                 };
                 self.apply_verdict(rule, verdict);
+                if self.is_raised(rule) {
+                    self.count_unconfirmed_alarm(rule, alarm.since);
+                }
             }
             Some(mut alarm) if alarm.snoozed_until.is_some_and(|until| until <= self.now) => {
                 alarm.snoozed_until = None;

@@ -37,6 +37,7 @@ struct Upstream {
     policy: Policy,
     cache: RuleEvalCache,
     now: Timestamp,
+    connected_at: Timestamp,
     watermark: Timestamp,
     /// The latest state of each alarm that was raised, by number.
     alarms: BTreeMap<u64, AlarmState>,
@@ -69,6 +70,7 @@ impl Upstream {
             },
             cache: RuleEvalCache::default(),
             now: NOW,
+            connected_at: NOW,
             watermark: Timestamp(0),
             alarms: BTreeMap::new(),
             has_announced: false,
@@ -90,7 +92,7 @@ impl Upstream {
         }
         let outages = RecentOutages {
             edge: Some(EdgeContact {
-                connected_at: NOW,
+                connected_at: self.connected_at,
                 watermark: self.watermark,
             }),
             ..RecentOutages::NONE
@@ -319,6 +321,42 @@ fn a_backlog_that_is_never_uploaded_delays_an_alarm_by_a_minute_at_most() {
     upstream.upload_one((EdgeQueue::High, 2, "95"), Some(start), true);
     (0..76).for_each(|_| upstream.wait(1_000));
     assert_eq!(upstream.outcome(), (0, ACTIVE));
+    assert_eq!(upstream.unevaluated(SkipReason::Late), 1);
+}
+
+#[test]
+fn a_hold_that_elapses_without_the_uplink_is_reported() {
+    let session = r#"{"window":{"session":"2s"},"raise":"avg(body.t) > 80","hold":"15s"}"#;
+    for rule in [HOLD, session] {
+        for (connected_at, expected) in [(NOW, 0), (Timestamp(0), 1)] {
+            let mut upstream = Upstream::new(rule);
+            upstream.watermark = NOW;
+            upstream.upload_one((EdgeQueue::Normal, 1, "95"), Some(NOW), true);
+            (upstream.connected_at, upstream.watermark) = (connected_at, connected_at);
+            (0..20).for_each(|_| upstream.wait(1_000));
+            assert_eq!(upstream.outcome(), (0, ACTIVE), "{rule}");
+            assert_eq!(upstream.unevaluated(SkipReason::Late), expected, "{rule}");
+        }
+    }
+}
+
+#[test]
+fn a_hold_on_time_windows_reports_readings_that_have_missed_their_window() {
+    let hold = r#"{"window":{"tumbling":"2s"},"raise":"avg(body.t) > 80","hold":"4s"}"#;
+    // The edge has been connected for `connected_ms`, and its clock may be 10 s behind.
+    for (rule, connected_ms, delay_ms, expected) in [
+        (hold, 0, 1_000, 0),
+        (hold, 0, 10_000, 1),
+        (hold, 60_000, 10_000, 0),
+        (hold, 60_000, 20_000, 1),
+        (TUMBLING, 0, 20_000, 0),
+    ] {
+        let mut upstream = Upstream::new(rule);
+        upstream.connected_at = NOW.minus_millis(connected_ms);
+        upstream.upload_one((EdgeQueue::Normal, 1, "95"), Some(NOW.minus_millis(delay_ms)), true);
+        let found = upstream.unevaluated(SkipReason::Late);
+        assert_eq!(found, expected, "{rule} {connected_ms} {delay_ms}");
+    }
 }
 
 #[test]

@@ -25,8 +25,6 @@ const RECHECK_MS_MIN: u64 = 500;
 const RECHECK_MS_MAX: u64 = 60_000;
 /// How much longer a hold waits while the edge uploads the backlog of an outage. `low` messages can take without bound.
 const DRAIN_WAIT_MS: u64 = 60_000;
-const PREMATURE_DETAIL: &str =
-    "an alarm was raised before the edge uploaded the reading that ended its condition within the hold";
 
 /// Where a reading belongs among those that a rule has seen.
 #[derive(Clone, Copy)]
@@ -274,6 +272,7 @@ impl RuleEvaluator<'_> {
         let Some(placement) = placement else {
             return self.add_to_window(rule, input, values, None);
         };
+        self.count_displaced_reading(rule, placement.at);
         let (mut order, mut reading) = (self.take_order(rule), self.ordered(placement, (None, false), values));
         if placement.newer == 0 {
             self.end_passed_replay(rule, &mut order, placement);
@@ -316,19 +315,6 @@ impl RuleEvaluator<'_> {
                 self.put_order(order);
             }
             _ => self.evaluate_last_window(rule, input, None),
-        }
-    }
-
-    /// Counts a reading from an edge if it has ended the condition at `at`, within the hold of an alarm that is raised.
-    pub(super) fn count_premature_alarm(&self, rule: &Rule, verdict: &RuleVerdict, at: Timestamp) {
-        let (Some(false), Some(alarm)) = (verdict.raise, self.alarm(&rule.name)) else {
-            return;
-        };
-        let hold = alarm.since..alarm.since.plus_millis(rule.hold_ms);
-        if hold.contains(&at) && alarm.raised_at.is_some_and(|raised_at| at < raised_at) {
-            let device = self.key.device.as_str();
-            rule.unevaluated
-                .record_with(SkipReason::Late, device, || PREMATURE_DETAIL.to_owned());
         }
     }
 
