@@ -231,7 +231,9 @@ async fn evaluate(
     let has_event_time = rule.time.is_some() && cluster.level() >= Level::GROUP_EVENT_TIME;
     let calls = verdicts.into_iter().map(|verdict| async move {
         let group = DeviceKey::new(tenant, group_id(&verdict.rule, &verdict.group));
-        let command = Command::Rules(if has_event_time {
+        // With its time, an incomplete window would first let a pending hold elapse across the missing readings.
+        let is_timed = has_event_time && (!is_incomplete || verdict.raise == Some(true));
+        let command = Command::Rules(if is_timed {
             RuleRequest::GroupAt(verdict, window.1)
         } else {
             RuleRequest::Group(verdict)
