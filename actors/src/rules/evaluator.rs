@@ -263,6 +263,9 @@ impl<'a> RuleEvaluator<'a> {
                 rule.unevaluated
                     .record_with(SkipReason::Late, device, || edge::BACKLOG_DETAIL.to_owned());
             }
+            if on == RuleTrigger::Twin {
+                self.count_untimed_change(rule);
+            }
         }
     }
 

@@ -341,6 +341,27 @@ fn a_hold_that_elapses_without_the_uplink_is_reported() {
 }
 
 #[test]
+fn a_hold_on_twins_reports_the_changes_of_a_backlog() {
+    for (watermark, expected) in [(NOW, 0), (NOW.minus_millis(60_000), 1)] {
+        let mut upstream = Upstream::new(r#"{"on":"twin","raise":"section = 'reported'","hold":"15s"}"#);
+        upstream.watermark = watermark;
+        let write = SectionWrite {
+            section: TwinSection::Reported,
+            mode: WriteMode::Merge,
+            json: r#"{"t":95}"#.to_owned(),
+        };
+        let upload = RecordUpload {
+            edge: edge(),
+            queue: EdgeQueue::State,
+            run: 1,
+            records: vec![(0, Some(watermark), RecordBody::State(StateRecord::Reported(write)))],
+        };
+        upstream.run(&EdgeCommand::Upload(upload).into());
+        assert_eq!(upstream.unevaluated(SkipReason::Late), expected);
+    }
+}
+
+#[test]
 fn a_hold_on_time_windows_reports_readings_that_have_missed_their_window() {
     let hold = r#"{"window":{"tumbling":"2s"},"raise":"avg(body.t) > 80","hold":"4s"}"#;
     // The edge has been connected for `connected_ms`, and its clock may be 10 s behind.

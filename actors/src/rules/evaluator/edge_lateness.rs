@@ -13,6 +13,8 @@ const PREMATURE_DETAIL: &str =
     "an alarm was raised before the edge uploaded the reading that ended its condition within the hold";
 const DISPLACED_DETAIL: &str =
     "the reading waited on an edge beyond its window, so the hold may be wrong; set `time = \"device\"`";
+const UNTIMED_DETAIL: &str =
+    "the twin changed while the edge was disconnected or uploading its backlog, so the hold may be wrong";
 
 fn is_disconnected(edge: EdgeContact) -> bool {
     edge.connected_at == Timestamp(0)
@@ -52,6 +54,14 @@ impl RuleEvaluator<'_> {
         let has_waited = delay_ms > CLOCK_TOLERANCE_MS || self.outages.edge.is_some_and(is_from_outage);
         if rule.hold_ms > 0 && rule.time.is_none() && has_waited && delay_ms > step_ms.min(rule.hold_ms) {
             self.count_as_late(rule, DISPLACED_DETAIL);
+        }
+    }
+
+    /// Twin changes have no time of the edge, so a hold on them cannot be measured while the edge has a backlog.
+    pub(super) fn count_untimed_change(&self, rule: &Rule) {
+        let is_behind = |edge: EdgeContact| is_disconnected(edge) || edge.watermark < edge.connected_at;
+        if rule.hold_ms > 0 && self.outages.edge.is_some_and(is_behind) && !self.represents_edge() {
+            self.count_as_late(rule, UNTIMED_DETAIL);
         }
     }
 
