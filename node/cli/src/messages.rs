@@ -325,7 +325,8 @@ fn ttl_secs(text: &str) -> Result<u32, String> {
 /// Like [`display_payload`], but decodes printable text, such as the `ON` for a plug.
 fn display_message(json: Option<&RawValue>, base64: Option<&str>) -> String {
     let text = base64.and_then(|encoded| String::from_utf8(STANDARD.decode(encoded).ok()?).ok());
-    text.filter(|text| !text.trim_end().contains(char::is_control))
+    text.map(|text| text.trim_end().to_owned())
+        .filter(|text| !text.is_empty() && !text.contains(char::is_control))
         .unwrap_or_else(|| display_payload(json, base64))
 }
 
@@ -335,7 +336,7 @@ mod tests {
 
     #[test]
     fn only_printable_text_is_decoded() {
-        for (base64, expected) in [("T04=", "ON"), ("AAE=", "AAE="), ("/w==", "/w==")] {
+        for (base64, expected) in [("T04=", "ON"), ("T04K", "ON"), ("AAE=", "AAE="), ("/w==", "/w==")] {
             assert_eq!(display_message(None, Some(base64)), expected);
         }
     }
