@@ -292,6 +292,25 @@ fn delayed_windows_of_a_group_keep_their_event_times() {
 }
 
 #[test]
+fn an_incomplete_window_ends_an_event_time_hold_without_raising_it() {
+    let mut north = GroupFixture::with_rule(&json!({
+        "per": "tags.site", "time": "device", "window": { "tumbling": "1m" }, "raise": "avg(body.t) > 50", "hold": "2m",
+    }))
+    .north;
+    north.advance(30 * MIN);
+    let end = Timestamp(START + MIN);
+    let sums = [Some(RunningStats::of(end, 90.0))];
+    let hot = GroupVerdict::of(&north.rules.all[0], "north", &sums, &north.rules.tables);
+    let incomplete = GroupVerdict {
+        raise: Some(false),
+        ..hot.clone()
+    };
+    north.execute(Command::Rules(RuleRequest::GroupAt(hot, end)));
+    north.execute(Command::Rules(RuleRequest::Group(incomplete)));
+    assert_eq!(north.changes(), ["began", "passed"]);
+}
+
+#[test]
 fn group_backtest_counts_device_from_its_registration() {
     let rule = json!({ "per": "tags.site", "silent": "10m", "raise": "share(silent) > 0.6" });
     let (rules, end) = (rules(&[("r", rule)]), Timestamp(START + 35 * MIN));

@@ -241,9 +241,11 @@ impl RuleEvaluator<'_> {
     /// Applies the evaluation result of a group's window. Without `window_end`, that is the latest one.
     pub fn apply_group_verdict(&mut self, rule: &Rule, verdict: &GroupVerdict, window_end: Option<Timestamp>) {
         let end = window_end.unwrap_or_else(|| GroupWindow::latest(rule, self.now).to);
+        // An incomplete window is sent without its time, and must not let the hold elapse that it ends.
+        let only_ends_hold = window_end.is_none() && verdict.raise != Some(true) && !verdict.clear;
         match rule.time {
-            Some(_) => self.apply_at(rule, verdict.into(), end),
-            None => self.apply_verdict(rule, verdict.into()),
+            Some(_) if !only_ends_hold => self.apply_at(rule, verdict.into(), end),
+            _ => self.apply_verdict(rule, verdict.into()),
         }
     }
 
