@@ -263,7 +263,7 @@ impl<'a> RuleEvaluator<'a> {
                 rule.unevaluated
                     .record_with(SkipReason::Late, device, || edge::BACKLOG_DETAIL.to_owned());
             }
-            if on == RuleTrigger::Twin {
+            if on != RuleTrigger::Telemetry {
                 self.count_untimed_change(rule);
             }
         }

@@ -8,8 +8,8 @@ use actors::device::{
     TelemetryMessage, TwinSection, WriteMode,
 };
 use actors::edge::{
-    EdgeCommand, EdgeContact, EdgeDirectory, EdgeEvent, EdgeOptions, EdgeQueue, RecordBody, RecordUpload, StateRecord,
-    TwinConflict, EDGE_TIME_PROPERTY,
+    EdgeCommand, EdgeContact, EdgeDirectory, EdgeEvent, EdgeOptions, EdgeQueue, Presence, RecordBody, RecordUpload,
+    StateRecord, TwinConflict, EDGE_TIME_PROPERTY,
 };
 use actors::id::{DeviceId, DeviceKey, TenantId};
 use actors::level::Level;
@@ -341,23 +341,33 @@ fn a_hold_that_elapses_without_the_uplink_is_reported() {
 }
 
 #[test]
-fn a_hold_on_twins_reports_the_changes_of_a_backlog() {
-    for (watermark, expected) in [(NOW, 0), (NOW.minus_millis(60_000), 1)] {
-        let mut upstream = Upstream::new(r#"{"on":"twin","raise":"section = 'reported'","hold":"15s"}"#);
-        upstream.watermark = watermark;
-        let write = SectionWrite {
-            section: TwinSection::Reported,
-            mode: WriteMode::Merge,
-            json: r#"{"t":95}"#.to_owned(),
-        };
-        let upload = RecordUpload {
-            edge: edge(),
-            queue: EdgeQueue::State,
-            run: 1,
-            records: vec![(0, Some(watermark), RecordBody::State(StateRecord::Reported(write)))],
-        };
-        upstream.run(&EdgeCommand::Upload(upload).into());
-        assert_eq!(upstream.unevaluated(SkipReason::Late), expected);
+fn a_hold_on_other_events_than_telemetry_reports_those_of_a_backlog() {
+    let twin = r#"{"on":"twin","raise":"section = 'reported'","hold":"15s"}"#;
+    let session = r#"{"on":"session","raise":"change = 'disconnected'","hold":"15s"}"#;
+    let reported = StateRecord::Reported(SectionWrite {
+        section: TwinSection::Reported,
+        mode: WriteMode::Merge,
+        json: r#"{"t":95}"#.to_owned(),
+    });
+    let connected = StateRecord::Connected(Presence {
+        id: 1,
+        protocol: 4,
+        keep_alive_secs: 60,
+        model: None,
+    });
+    for (rule, record) in [(twin, reported), (session, connected)] {
+        for (watermark, expected) in [(NOW, 0), (NOW.minus_millis(60_000), 1)] {
+            let mut upstream = Upstream::new(rule);
+            upstream.watermark = watermark;
+            let upload = RecordUpload {
+                edge: edge(),
+                queue: EdgeQueue::State,
+                run: 1,
+                records: vec![(0, Some(watermark), RecordBody::State(record.clone()))],
+            };
+            upstream.run(&EdgeCommand::Upload(upload).into());
+            assert_eq!(upstream.unevaluated(SkipReason::Late), expected, "{rule}");
+        }
     }
 }
 

@@ -14,7 +14,7 @@ const PREMATURE_DETAIL: &str =
 const DISPLACED_DETAIL: &str =
     "the reading waited on an edge beyond its window, so the hold may be wrong; set `time = \"device\"`";
 const UNTIMED_DETAIL: &str =
-    "the twin changed while the edge was disconnected or uploading its backlog, so the hold may be wrong";
+    "an event arrived while the edge was disconnected or uploading its backlog, so the hold may be wrong";
 
 fn is_disconnected(edge: EdgeContact) -> bool {
     edge.connected_at == Timestamp(0)
@@ -57,7 +57,7 @@ impl RuleEvaluator<'_> {
         }
     }
 
-    /// Twin changes have no time of the edge, so a hold on them cannot be measured while the edge has a backlog.
+    /// Only telemetry has the time of the edge, so a hold on other events cannot be measured while the edge has a backlog.
     pub(super) fn count_untimed_change(&self, rule: &Rule) {
         let is_behind = |edge: EdgeContact| is_disconnected(edge) || edge.watermark < edge.connected_at;
         if rule.hold_ms > 0 && self.outages.edge.is_some_and(is_behind) && !self.represents_edge() {
