@@ -220,6 +220,14 @@ def damage_log(directory: Path, share: float) -> None:
     overwrite(largest(directory / "log", "*"), share, 4096)
 
 
+def store_with_checkpoint(site: Site, edge: Stamp, device: str, bodies: list[Any]) -> None:
+    """Waits for the file `buffer`. A damaged write that it does not cover yet counts as only one record."""
+    checkpoint = data(edge) / "buffer"
+    before = checkpoint.read_bytes()
+    assert site.store(device, bodies) < 300
+    eventually("the checkpoint advances", lambda: checkpoint.read_bytes() != before)
+
+
 def survive(cloud: Stamp, edge: Stamp, damages: list[tuple[Callable[[Path], object], int]], is_killed: bool) -> None:
     """Applies each damage to a backlog of 200 messages, of which it may cost the given number."""
     site, _ = prepare(cloud, edge)
@@ -230,7 +238,7 @@ def survive(cloud: Stamp, edge: Stamp, damages: list[tuple[Callable[[Path], obje
         key = site.add(device)
         site.unplug()
         for first in range(0, 200, 10):
-            assert site.store(device, [[number, noise(1000)] for number in range(first, first + 10)]) < 300
+            store_with_checkpoint(site, edge, device, [[number, noise(1000)] for number in range(first, first + 10)])
         if is_killed:
             edge.signal(signal.SIGKILL)
         else:
