@@ -103,7 +103,7 @@ impl Backtest {
         self.advance_to(at);
         let group = (&self.key, &mut self.state);
         let mut evaluator = RuleEvaluator::new(&mut self.cache, group, (&self.rules, &self.steps), at);
-        evaluator.apply_group_verdict(rule, verdict, None);
+        evaluator.apply_group_verdict(rule, verdict, Some(GroupWindow::latest(rule, at).to));
         let events = evaluator.events;
         self.collect_alarms(events);
     }
