@@ -311,6 +311,55 @@ fn an_incomplete_window_ends_an_event_time_hold_without_raising_it() {
 }
 
 #[test]
+fn the_event_time_hold_of_a_group_starts_again_after_a_restore() {
+    for (temperature, expected) in [(20.0, "passed"), (90.0, "raised")] {
+        let mut north = GroupFixture::with_rule(&json!({
+            "per": "tags.site", "time": "device", "window": { "tumbling": "1m" }, "raise": "avg(body.t) > 50",
+            "hold": "10m",
+        }))
+        .north;
+        let end_window = |north: &mut RuleFixture, t: f64| {
+            let sums = [Some(RunningStats::of(north.now, t))];
+            let verdict = GroupVerdict::of(&north.rules.all[0], "north", &sums, &north.rules.tables);
+            north.execute(Command::Rules(RuleRequest::GroupAt(verdict, north.now)));
+        };
+        end_window(&mut north, 90.0);
+        north.restore();
+        north.advance(9 * MIN);
+        end_window(&mut north, 90.0);
+        assert_eq!(north.changes(), [""; 0]);
+        north.advance(MIN);
+        end_window(&mut north, temperature);
+        assert_eq!(north.changes(), [expected]);
+    }
+}
+
+#[test]
+fn a_group_backtest_raises_a_hold_that_elapses_before_a_window_between_the_thresholds() {
+    let rule = json!({
+        "per": "tags.site", "time": "device", "window": { "tumbling": "1m" }, "hold": "58s",
+        "raise": "avg(body.t) > 80", "clear": "avg(body.t) < 50",
+    });
+    let (rules, end) = (rules(&[("r", rule)]), Timestamp(START + 10 * MIN));
+    let key = DeviceKey::new(TenantId::DEFAULT, DeviceId::parse("pump").unwrap());
+    let documents = [Some(r#"{"site":"north"}"#.to_owned()), None, None];
+    let mut backtest = Backtest::new(key, documents, rules.clone(), Timestamp(START));
+    for (second, t) in [(10, 99), (70, 70)] {
+        let message = TelemetryMessage {
+            body: json!({ "t": t }).to_string().into_bytes(),
+            ..TelemetryMessage::default()
+        };
+        backtest.add_message(message, Timestamp(START + second * SEC));
+    }
+    backtest.advance_to(end);
+    let mut all = GroupBacktest::new(TenantId::DEFAULT, &rules).unwrap();
+    all.add(&mut backtest);
+    let alarms = all.alarms(end).flat_map(|(_, alarms)| alarms);
+    let raised = Vec::from_iter(alarms.map(|alarm| alarm.raised_at));
+    assert_eq!(raised, [Timestamp(START + MIN + 58 * SEC)]);
+}
+
+#[test]
 fn group_backtest_counts_device_from_its_registration() {
     let rule = json!({ "per": "tags.site", "silent": "10m", "raise": "share(silent) > 0.6" });
     let (rules, end) = (rules(&[("r", rule)]), Timestamp(START + 35 * MIN));

@@ -15,7 +15,7 @@ impl RuleFixture {
     }
 
     /// Simulates a restore of the current state after an outage of one day.
-    fn restore(&mut self) {
+    pub(super) fn restore(&mut self) {
         let mut state = RestoreState::paused(self.now);
         self.now = self.now.plus_millis(24 * 60 * MIN);
         state.started_at = Some(self.now);

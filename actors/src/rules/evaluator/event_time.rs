@@ -7,7 +7,7 @@ use super::super::context::RuleInput;
 use super::super::definition::{RuleWindow, PANES_MAX};
 use super::super::group::is_group;
 use super::super::verdict::RuleVerdict;
-use super::super::{GroupVerdict, GroupWindow, Pane, Rule, RuleTimers, SkipReason};
+use super::super::{Alarm, GroupVerdict, GroupWindow, Pane, Rule, RuleTimers, SkipReason};
 use super::RuleEvaluator;
 use crate::device::Event;
 use crate::time::Timestamp;
@@ -202,7 +202,16 @@ impl RuleEvaluator<'_> {
     /// The event time at which the pending alarm is raised.
     fn hold_end(&self, rule: &Rule) -> Option<Timestamp> {
         let pending = self.alarm(&rule.name).filter(|alarm| alarm.raised_at.is_none())?;
-        Some(pending.since.plus_millis(rule.hold_ms))
+        Some(self.event_time_hold_end(rule, pending))
+    }
+
+    /// The windows of a group follow the server's clock, so its hold starts again after the outage of a restore.
+    pub(super) fn event_time_hold_end(&self, rule: &Rule, alarm: &Alarm) -> Timestamp {
+        let restarted_at = is_group(&self.key.device).then(|| self.rules.restore.outage_end(self.now));
+        alarm
+            .since
+            .max(restarted_at.unwrap_or_default())
+            .plus_millis(rule.hold_ms)
     }
 
     pub(super) fn end_hold(&mut self, rule: &Rule, end: Timestamp) {

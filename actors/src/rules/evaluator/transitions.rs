@@ -39,7 +39,7 @@ impl RuleEvaluator<'_> {
         let now = verdict.at.unwrap_or(self.now);
         let open = self.alarm(&rule.name);
         let is_hold_elapsed = |alarm: &Alarm| match verdict.at {
-            Some(at) => alarm.since.plus_millis(rule.hold_ms) <= at,
+            Some(at) => self.event_time_hold_end(rule, alarm) <= at,
             None => self.hold_due(rule, alarm).is_none(),
         };
         let is_true = verdict.raise == Some(true);
