@@ -498,7 +498,12 @@ fn method_call_is_not_repeated_after_caller_crash() {
 }
 
 #[test]
-fn a_message_is_done_when_it_is_acknowledged() {
+fn a_message_is_done_when_it_is_acknowledged_or_says_that_it_cannot_be() {
+    assert_eq!(detail_of_delivered_message(Qos::AtLeastOnce), "completed");
+    assert!(detail_of_delivered_message(Qos::AtMostOnce).contains("does not acknowledge"));
+}
+
+fn detail_of_delivered_message(qos: Qos) -> String {
     let mut fixture = JobFixture::new();
     fixture.connect();
     fixture.ordinal += 1;
@@ -509,7 +514,7 @@ fn a_message_is_done_when_it_is_acknowledged() {
         },
         subscriptions: vec![SessionSubscription {
             filter: "devices/lamp/messages/+".into(),
-            qos: Qos::AtLeastOnce,
+            qos,
             identifier: 0,
         }],
     };
@@ -530,7 +535,13 @@ fn a_message_is_done_when_it_is_acknowledged() {
     }];
     let generation = fixture.state.last_generation;
     let settle = Command::SettleMessages { generation, settled };
+    let events = decide(&lamp(), &fixture.state, &settle, &fixture.policy, fixture.now).unwrap();
     assert_eq!(fixture.execution_after(settle), "done/proved");
+    let detail = events.iter().rev().find_map(|event| match event {
+        Event::JobExecutionChanged(execution) => Some(execution.detail.to_string()),
+        _ => None,
+    });
+    detail.unwrap()
 }
 
 #[test]

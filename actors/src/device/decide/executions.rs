@@ -19,6 +19,7 @@ use crate::rules::{NotificationOutcome, RECONNECT_GRACE_MS};
 use crate::time::Timestamp;
 use crate::time_zone::TimeZone;
 
+const QOS_0_DETAIL: &str = "sent with QoS 0, which the device does not acknowledge";
 /// Retry delay when the device is busy or its message queue is full.
 const BUSY_RETRY_MS: u64 = 60_000;
 /// Extra wait beyond a method's timeout, because the caller normally reports the exact result first.
@@ -571,7 +572,10 @@ impl WorkingState<'_> {
                     Some((_, DeliveryOutcome::Purged)) => ExecutionReason::ByOperator,
                     None => return false,
                 };
-                let detail = outcome.map_or("", |(_, outcome)| outcome.name());
+                let detail = match outcome {
+                    Some((_, DeliveryOutcome::Completed)) if self.subscribes_only_with_qos_0() => QOS_0_DETAIL,
+                    outcome => outcome.map_or("", |(_, outcome)| outcome.name()),
+                };
                 self.end(spec, execution.clone(), reason, detail);
             }
             JobAction::Method { .. } => return false,

@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use super::DecisionContext;
 use crate::device::document::{parse_object, CanonicalObject};
 use crate::device::{
-    apply, device_view, DeviceSession, DeviceState, Event, Refusal, SectionWrite, TwinSection, WriteOrigin,
+    apply, device_view, DeviceSession, DeviceState, Event, Qos, Refusal, SectionWrite, TwinSection, WriteOrigin,
 };
 use crate::expr::Expr;
 use crate::payload::TenantSchemas;
@@ -112,6 +112,11 @@ impl<'a> WorkingState<'a> {
 
     pub(super) fn session(&self) -> Option<&DeviceSession> {
         self.state.session.as_deref().filter(|session| session.connected)
+    }
+
+    pub(super) fn subscribes_only_with_qos_0(&self) -> bool {
+        let subscriptions = self.session().map_or(&[][..], |session| &session.subscriptions);
+        !subscriptions.is_empty() && subscriptions.iter().all(|it| it.qos == Qos::AtMostOnce)
     }
 
     /// Whether the command connected or disconnected the device.
