@@ -66,6 +66,32 @@ fn an_import_survives_the_loss_of_its_node_and_its_export_imports_unchanged() {
 }
 
 #[test]
+fn an_import_warns_of_a_tag_that_other_devices_have_with_another_type() {
+    let (cluster, directory) = (DevCluster::up(1), tempfile::tempdir().unwrap());
+    let path = directory.path().join("devices.csv");
+    for (csv, expected) in [
+        ("id,tags.site.zip-code,tags.floor\na,01067,1\nb,50667,2\n", None),
+        ("id,tags.site.zip-code,tags.floor\nc,50667,3\n", Some("text on 2 of")),
+        ("id,tags.floor\nd,E\n", Some("number on 3 of")),
+        ("id,tags.site.zip-code:text\nc,50667\n", None),
+    ] {
+        std::fs::write(&path, csv).unwrap();
+        let import = [
+            "device",
+            "import",
+            path.to_str().unwrap(),
+            "--if-exists=update",
+            "--output=json",
+        ];
+        let report: Value = serde_json::from_str(&cli(&cluster, &import).1).unwrap();
+        let warnings = report["warnings"].as_array().unwrap().iter().filter_map(Value::as_str);
+        let mixed = Vec::from_iter(warnings.filter(|it| it.contains("matches only one type")));
+        assert_eq!(mixed.len(), usize::from(expected.is_some()), "{csv}: {report}");
+        assert!(expected.is_none_or(|text| mixed[0].contains(text)), "{report}");
+    }
+}
+
+#[test]
 fn a_page_of_devices_takes_one_request_per_node() {
     let cluster = DevCluster::up(3);
     let http = cluster.http(1);

@@ -15,6 +15,7 @@ use node_device_files::{ColumnDeclaration, CsvTableError, DeviceFileOptions, Dev
 use serde_json::value::to_raw_value;
 
 use super::import_report::{ImportLine, ImportReport};
+use super::tag_types::mixed_type_warnings;
 use super::{is_transient, is_transient_problem, pause_after, ATTEMPTS_MAX, REQUEST_DEADLINE};
 use crate::device::{client, ClusterTarget};
 use crate::failure::{CliError, Exit};
@@ -109,6 +110,9 @@ impl DeviceImportArgs {
         if has_modules {
             let mut modules = open()?.lines.filter(|line| line.is_err() || is_module(line));
             self.import(&session, &mut modules, &mut report).await?;
+        }
+        for warning in mixed_type_warnings(&session.client, &file.columns).await {
+            report.warn(warning);
         }
         report.finish()
     }

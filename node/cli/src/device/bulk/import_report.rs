@@ -94,6 +94,12 @@ impl ImportReport {
         }
     }
 
+    /// Prints a warning about the whole file.
+    pub fn warn(&mut self, warning: String) {
+        output::warn(&format!("warning: {warning}"));
+        self.file_warnings.push(warning);
+    }
+
     fn summary(&self) -> String {
         let [created, updated, skipped, failed] = self.counts;
         let (done, total) = (self.counts.iter().sum::<u64>(), self.total);

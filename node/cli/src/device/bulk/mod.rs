@@ -3,6 +3,7 @@
 mod export;
 mod import;
 mod import_report;
+mod tag_types;
 
 use std::time::Duration;
 
