@@ -57,7 +57,13 @@ def edits(cluster: Stamp, _: Stamp) -> None:
     answer = api(cluster, "POST", "sql", {"query": "SELECT max(temperature) FROM telemetry WHERE device = 'room'"})
     assert "temperature_number" in str(answer["notices"]), answer
 
+    store(cluster, "room", [{"Debug": 1}])
+    api(cluster, "POST", "archive/flush")
+    answer = api(cluster, "POST", "sql", {"query": "SELECT max(debug) FROM telemetry"})
+    assert "are in debug_2" in str(answer["notices"]), answer
+
     cluster.run("archive", "column", "retype", "temperature", "number")
+    assert "is NULL for values that cannot be converted" in cluster.last_stderr, cluster.last_stderr
     assert "the rollups do not get the converted values" in cluster.last_stderr, cluster.last_stderr
     answer = api(cluster, "POST", "sql", {"query": "SELECT sum(sum) FROM telemetry_1h WHERE field = 'temperature'"})
     assert "only the JSON numbers" in str(answer["notices"]), answer

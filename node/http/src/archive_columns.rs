@@ -53,6 +53,13 @@ async fn edit(context: &HttpRequestContext, audited: Value, edit: ColumnEdit) ->
             column.name
         )
     });
+    let restricted = changed.columns.iter().filter(|it| is_retype && it.kind != "text");
+    let warnings = warnings.chain(restricted.map(|column| {
+        format!(
+            "{} is NULL for values that cannot be converted, such as '21,5' or 'n/a'; they remain in payload",
+            column.name
+        )
+    }));
     super::warnings::set(context, warnings);
     Ok(HttpResponse::Ok().json(changed))
 }

@@ -122,6 +122,16 @@ impl FieldKey {
         !matches!(&self.path[..], [key] if is_pseudo(key))
     }
 
+    /// Whether the two fields have different paths that are spelled alike, such as `Temp` and `temp`.
+    pub fn is_namesake_of(&self, other: &Self) -> bool {
+        self.path != other.path && base_name(&self.path) == base_name(&other.path)
+    }
+
+    /// Whether the column name is the one that this field gets if it is free.
+    pub fn has_plain_name(&self, name: &str) -> bool {
+        base_name(&self.path) == name
+    }
+
     pub fn fits_a_column(&self) -> bool {
         self.path.len() <= PATH_DEPTH_MAX && self.path.iter().map(String::len).sum::<usize>() <= PATH_BYTES_MAX
     }

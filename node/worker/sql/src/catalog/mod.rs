@@ -129,8 +129,10 @@ impl TenantTables {
     }
 
     pub fn notices(&self, statement: &ParsedStatement) -> Vec<String> {
+        let of_columns = self.state.iter().flat_map(|table| table.column_notices(statement));
+        let of_state = of_columns.chain(self.alarm_notice.clone());
         let Some(telemetry) = self.telemetry.as_ref().filter(|_| statement.reads_telemetry()) else {
-            return Vec::from_iter(self.alarm_notice.clone());
+            return of_state.collect();
         };
         let mut notices = telemetry.column_notices(statement);
         if !telemetry.snapshot.has_archive {
@@ -138,7 +140,7 @@ impl TenantTables {
             notices.insert(0, notice.into());
         }
         notices.extend_from_slice(&self.rollup_notices);
-        notices.extend(self.alarm_notice.clone());
+        notices.extend(of_state);
         notices
     }
 }

@@ -20,11 +20,13 @@ use worker_protocol::row::MessageRow;
 use worker_protocol::schema::{FieldKey, TableSchema, COLUMNS_MAX, FIXED_COLUMNS};
 use worker_protocol::sql::{RecordTable, RecordType, RecordValue, CLEARED_ALARMS_MAX};
 
+use super::column_notices::twin_column_notices;
 use super::stream::StreamSource;
 use super::{projection_or_all, query_schema};
 use crate::functions::timestamp_type;
 use crate::node::NodeClient;
 use crate::output::cast_batch;
+use crate::statement::ParsedStatement;
 
 /// The last columns of `devices`. At the column limit, earlier ones take precedence.
 const TWIN_SECTIONS: [&str; 3] = ["tags", "desired", "reported"];
@@ -91,6 +93,10 @@ impl StateTable {
         self.cached_pages = (bytes <= CACHE_BYTES_MAX).then(|| Arc::new(cached));
         (self.twin_columns, self.has_all_columns) = (Arc::new(columns), true);
         Ok(true)
+    }
+
+    pub fn column_notices(&self, statement: &ParsedStatement) -> Vec<String> {
+        twin_column_notices(&self.twin_columns, statement)
     }
 
     /// For `alarms`: a notice if a device may have lost cleared alarms. Notices precede the rows, so this reads ahead.
