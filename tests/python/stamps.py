@@ -13,6 +13,7 @@ from typing import Any
 
 from confluent_kafka import Consumer
 from polling import eventually
+from secure_cluster import execute
 from stamp_cluster import Stamp, run_scenario
 from stamps_archive import await_blocked_history, hidden, raw_files, sql
 
@@ -426,6 +427,8 @@ def online_reshard(eu: Stamp, us: Stamp) -> None:
     assert "cannot be reversed" in eu.last_stderr
     eventually("us is active", lambda: us.is_ready("default"))
     assert eu.send("GET", "/api/v1/devices").status == 421
+    psql = ("psql", "-X", f"postgresql://me@{eu.file()['nodes'][0]['postgres']}/default", "-c", "SELECT 1")
+    assert "active on stamp us" in execute(*psql, code=1, PGPASSWORD=eu.file()["token"])
     assert sql(us, "SELECT v FROM telemetry WHERE device = 'retired'")["rows"] == [[0]]
     assert_resharded(us, receipts, records)
 

@@ -5,6 +5,15 @@ use utoipa::ToSchema;
 
 /// On a standby's responses: writes that were acknowledged more than this many milliseconds ago are included.
 pub const LAG_HEADER: &str = "x-holdfast-replication-lag-ms";
+/// A standby that is further behind warns its readers.
+pub const STANDBY_LAG_MAX: std::time::Duration = std::time::Duration::from_secs(30);
+
+pub fn stale_copy_warning(active_stamp: &str) -> String {
+    format!(
+        "this stamp is a standby, and more than {} s behind; recent writes are only on stamp {active_stamp}",
+        STANDBY_LAG_MAX.as_secs()
+    )
+}
 
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct StampsView {

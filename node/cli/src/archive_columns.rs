@@ -62,7 +62,7 @@ pub async fn run(command: ColumnCommand, output: OutputMode) -> Result<(), CliEr
         }
         ColumnCommand::Retype { column, kind, target } => {
             let body = RetypeColumnBody { column, kind };
-            let client = client(&target)?.on_warning(output::warning);
+            let client = client(&target)?;
             ("retyped", client.retype_column(&body).await?)
         }
         ColumnCommand::Drop { columns, target } => {

@@ -71,7 +71,6 @@ pub async fn run(command: ConfigurationCommand, output: OutputMode) -> Result<()
             })?;
             let response = client(&target)?
                 .forced(force)
-                .on_warning(crate::output::warning)
                 .put_configuration(&id, &configuration)
                 .await?;
             show_change(output, &response, &format!("configuration {id} is saved"));

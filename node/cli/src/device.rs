@@ -13,7 +13,6 @@ mod trace;
 mod watch;
 
 pub(super) use keys::DeviceKeySlot;
-pub use node_local::access::client;
 pub use target::ClusterTarget;
 pub use watch::format_event;
 
@@ -22,7 +21,7 @@ use std::path::PathBuf;
 use actors::device::RegistrationStatus;
 use actors::id::DeviceId;
 use clap::{Args, Subcommand, ValueEnum};
-use node_api::client::{ApiResponse, ERASURE_WAIT};
+use node_api::client::{ApiClient, ApiResponse, ERASURE_WAIT};
 use node_api::devices::DeviceUpdateBody;
 use node_api::json_numbers;
 use node_api::telemetry::{TelemetryItem, TelemetryList, TelemetryParams};
@@ -33,6 +32,11 @@ use serde_json::{json, Value};
 use super::failure::{CliError, Exit};
 use super::messages;
 use super::output::{self, Format, OutputMode};
+
+/// A client that prints the warnings of the responses.
+pub fn client(target: &node_local::access::ClusterAccess) -> Result<ApiClient, CliError> {
+    Ok(node_local::access::client(target)?.on_warning(output::warning_unless_repeated))
+}
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub enum StatusArg {
@@ -310,7 +314,7 @@ pub async fn run(command: DeviceCommand, format: Format) -> Result<(), CliError>
             force,
             overrides,
         } => {
-            let client = client(&one.target)?.forced(force).on_warning(crate::output::warning);
+            let client = client(&one.target)?.forced(force);
             if desired.is_none() && tags.is_none() {
                 show_twin(&one.id, &client.twin(&one.id).await?, output);
             } else {

@@ -137,7 +137,7 @@ pub async fn send(send: SendMessageArgs, output: OutputMode) -> Result<(), CliEr
         ttl_secs: send.ttl,
         message_id: send.message_id,
     };
-    let client = client(&send.one.target)?.on_warning(output::warning);
+    let client = client(&send.one.target)?;
     show_stored(output, &client.send_message(&send.one.id, &body).await?);
     Ok(())
 }

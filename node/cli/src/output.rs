@@ -2,6 +2,7 @@
 
 use std::io::{IsTerminal, Write};
 use std::path::Path;
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use comfy_table::{ContentArrangement, Table};
@@ -89,6 +90,16 @@ pub fn warn(text: &str) {
 /// Like [`warn`], with the prefix `warning:`.
 pub fn warning(text: &str) {
     warn(&format!("warning: {text}"));
+}
+
+/// Like [`warning`], but prints the warning of many pages or polls once.
+pub fn warning_unless_repeated(text: &str) {
+    static LAST: Mutex<String> = Mutex::new(String::new());
+    let mut last = LAST.lock().unwrap_or_else(PoisonError::into_inner);
+    if *last != text {
+        text.clone_into(&mut last);
+        warning(text);
+    }
 }
 
 /// Maximum table width when the output is not a terminal.

@@ -73,9 +73,7 @@ pub async fn run(command: RetentionCommand, output: OutputMode) -> Result<(), Cl
                 None => read(&file, name)?,
             };
             // A preview of other data than the policy's own files reads that data.
-            let client = client(&target)?
-                .with_deadline(LONG_OPERATION_TIMEOUT)
-                .on_warning(output::warning);
+            let client = client(&target)?.with_deadline(LONG_OPERATION_TIMEOUT);
             let options = RetentionPutParams {
                 confirm: yes,
                 archived,

@@ -25,6 +25,14 @@ pub fn set(context: &HttpRequestContext, warnings: impl Iterator<Item = String>)
     }
 }
 
+/// Adds a warning to those of the handler, after it has run.
+pub fn add(request: &actix_web::HttpRequest, warning: String) {
+    let mut extensions = request.extensions_mut();
+    let mut warnings = extensions.remove::<ResponseWarnings>().map_or_else(Vec::new, |it| it.0);
+    warnings.push(warning);
+    extensions.insert(ResponseWarnings(warnings));
+}
+
 /// Also for a failed request, such as a method call that the device did not answer.
 pub fn add_headers(response: &mut ServiceResponse) {
     let warnings = response.request().extensions_mut().remove::<ResponseWarnings>();

@@ -14,6 +14,7 @@ mod records;
 mod service;
 mod source;
 mod spool;
+mod standby;
 mod usage;
 mod worker;
 

@@ -175,7 +175,7 @@ impl QueryTask {
             .settings
             .iter()
             .find(|(name, _)| name.eq_ignore_ascii_case("timezone"));
-        let source = &QuerySource::new(&self.context, self.tenant, zone.map(|(_, zone)| zone.clone()));
+        let source = &QuerySource::new(&self.context, self.tenant, zone.map(|(_, zone)| zone.clone()))?;
         let mut requests = FuturesUnordered::new();
         let mut checks = interval_at(Instant::now() + BACKLOG_CHECK_INTERVAL, BACKLOG_CHECK_INTERVAL);
         checks.set_missed_tick_behavior(MissedTickBehavior::Delay);

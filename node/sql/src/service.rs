@@ -46,6 +46,7 @@ pub(crate) struct SqlContext {
     pub pool: WorkerPool,
     pub spool_space: Arc<SpoolSpace>,
     pub inspections: InspectionLog,
+    pub replication_lag: std::sync::OnceLock<crate::standby::ReplicationLag>,
     pub thread: ArbiterHandle,
 }
 
@@ -54,6 +55,11 @@ pub(crate) struct SqlContext {
 pub struct SqlService(Arc<SqlContext>);
 
 impl SqlService {
+    /// Until this is set, the copies of other stamps' tenants cannot be queried.
+    pub fn set_replication_lag(&self, lag_of: impl Fn(TenantId) -> Option<Duration> + Send + Sync + 'static) {
+        let _ = self.0.replication_lag.set(Box::new(lag_of));
+    }
+
     pub fn start(
         settings: SqlSettings,
         cluster: cluster::Cluster,
@@ -68,6 +74,7 @@ impl SqlService {
             archive,
             backend,
             inspections: InspectionLog::default(),
+            replication_lag: Default::default(),
             thread: Arbiter::new().handle(),
         });
         let shared = context.clone();

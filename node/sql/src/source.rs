@@ -18,6 +18,7 @@ use worker_protocol::sql::{
 
 use crate::records::RecordCursor;
 use crate::service::SqlContext;
+use crate::standby::CopyLag;
 
 /// How far each tenant's feeds have been searched for new fields.
 pub(crate) type InspectionLog = Mutex<BTreeMap<(TenantId, ShardId), FieldInspection>>;
@@ -45,11 +46,13 @@ pub(crate) struct QuerySource<'a> {
     file_cursors: RefCell<BTreeMap<u64, FileListing>>,
     record_cursors: RefCell<BTreeMap<u64, RecordCursor>>,
     rollup_notice: RefCell<Option<String>>,
+    copy_lag: Option<CopyLag>,
 }
 
 impl<'a> QuerySource<'a> {
-    pub fn new(context: &'a SqlContext, tenant: TenantId, time_zone: Option<String>) -> Self {
-        Self {
+    pub fn new(context: &'a SqlContext, tenant: TenantId, time_zone: Option<String>) -> Result<Self, SqlError> {
+        Ok(Self {
+            copy_lag: CopyLag::of(context, tenant)?,
             context,
             time_zone,
             tenant,
@@ -66,7 +69,7 @@ impl<'a> QuerySource<'a> {
             file_cursors: RefCell::default(),
             record_cursors: RefCell::default(),
             rollup_notice: RefCell::default(),
-        }
+        })
     }
 
     pub async fn serve(&self, request: DataRequest) -> Result<DataReply, SqlError> {
@@ -106,7 +109,8 @@ impl<'a> QuerySource<'a> {
                 let mut reader = open.unwrap_or_else(|| RecordCursor::new(backend, self.tenant, table));
                 if let Some(length) = usage_period {
                     self.record_cursors.borrow_mut().insert(cursor, reader);
-                    return crate::usage::rows(&self.context.cluster, self.tenant, length, self.time_zone.as_deref())
+                    let tenant = (self.tenant, self.copy_lag.as_ref().map(|it| it.lag));
+                    return crate::usage::rows(&self.context.cluster, tenant, length, self.time_zone.as_deref())
                         .await
                         .map(DataReply::Records);
                 }
@@ -123,10 +127,13 @@ impl<'a> QuerySource<'a> {
         }
     }
 
-    /// What the node knows about the completeness of the telemetry that the query has read.
+    /// What the node knows about the completeness of the data that the query has read.
     pub fn notices(&self) -> impl Iterator<Item = String> {
         let history = self.snapshot.get().and_then(TableSnapshot::history_notice);
-        history.into_iter().chain(self.rollup_notice.borrow().clone())
+        let stale = self.copy_lag.as_ref().and_then(CopyLag::notice);
+        [stale, history, self.rollup_notice.borrow().clone()]
+            .into_iter()
+            .flatten()
     }
 
     async fn snapshot(&self) -> Result<&TableSnapshot, SqlError> {

@@ -25,7 +25,7 @@ pub(crate) fn period_of(table: RecordTable) -> Option<PeriodLength> {
 /// Hours are those of UTC; days and months follow `time_zone`. Fails if a shard does not respond, because a sum could not show that it is incomplete.
 pub(crate) async fn rows(
     cluster: &Cluster,
-    tenant: TenantId,
+    (tenant, standby_lag): (TenantId, Option<Duration>),
     length: PeriodLength,
     time_zone: Option<&str>,
 ) -> Result<Vec<Vec<RecordValue>>, SqlError> {
@@ -47,6 +47,7 @@ pub(crate) async fn rows(
     let name = cluster.tenant_name(tenant).unwrap_or_default();
     let complete_from = now.minus_millis(USAGE_RETENTION_MS + HOUR_MS);
     let complete_from = complete_from.max(report.counted_since.unwrap_or_default());
+    let restore = cluster.definitions().borrow().restore();
     let periods = report.periods.into_iter().filter(|(_, period)| !period.is_empty());
     let rows = periods.map(|((_, index), period)| {
         let (start, it) = (times[index as usize], period.counts);
@@ -56,8 +57,12 @@ pub(crate) async fn rows(
         row.push(RecordValue::Double(it.connected_minutes()));
         row.extend([it.stored_bytes, it.archive_bytes].map(RecordValue::Integer));
         row.extend([period.active(), period.registered()].map(|it| it.map_or(RecordValue::Null, RecordValue::Integer)));
+        let end = times[index as usize + 1];
+        let since_end = Duration::from_millis(now.0.saturating_sub(end.0));
+        let is_behind = standby_lag.is_some_and(|lag| !node_usage::is_current(lag, since_end));
+        let lacks_writes = is_behind || period.lacks_unreplicated() || restore.overlaps_outage((start, end), now);
         row.push(RecordValue::Boolean(
-            start >= complete_from && !period.is_rounded && !period.lacks_unreplicated(),
+            start >= complete_from && !period.is_rounded && !lacks_writes,
         ));
         row
     });

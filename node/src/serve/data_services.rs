@@ -84,6 +84,8 @@ pub fn start(
     let arbiter = thread.arbiter.clone();
     let (stamps, link) = super::stamps::start(control, cluster, thread);
     super::archive_link::connect(&archive, &stamps);
+    let replication = stamps.clone();
+    sql.set_replication_lag(move |tenant| replication.lag(tenant, replication.stamps().tenants.get(&tenant)?));
     let uploads = node_uploads::UploadStore::new(config, cluster);
     let interval = config.stamp.digest_interval;
     node_uploads::UploadMirror::start((cluster, &arbiter), uploads.clone(), &stamps, interval);

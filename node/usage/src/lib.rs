@@ -15,7 +15,7 @@ pub use csv::to_csv;
 pub use periods::{PeriodLength, UsageCalendar};
 pub use reads::{device_usage, tenant_usage};
 pub use recorder::start;
-pub use report::UsageQuery;
+pub use report::{is_current, UsageQuery};
 
 /// A parameter of a report is invalid. The text names it.
 #[derive(Debug, thiserror::Error)]

@@ -9,6 +9,7 @@ use actors::usage::HOUR_MS;
 use cluster::api::{FailoverUsage, PeriodUsage, UsageReport, USAGE_RETENTION_MS};
 use cluster::catalog::TenantRecord;
 use cluster::Cluster;
+use node_api::stamps::STANDBY_LAG_MAX;
 use node_api::usage::{UsageParams, UsageRow, UsageView};
 use node_base::rfc3339;
 
@@ -16,8 +17,6 @@ use crate::periods::{PeriodLength, UsageCalendar, ROWS_MAX};
 use crate::reads::{describe_missing, tenant_usage};
 use crate::UsageParamError;
 
-/// A standby that is further behind makes the usage incomplete.
-const STANDBY_LAG_MAX: Duration = Duration::from_secs(30);
 const NO_DEVICE_COUNT: &str = "some periods have no count of active devices: they begin before the upgrade to feature \
     level 3 or more than 400 days ago, contain the correction of a wrong clock, or end during resharding";
 
@@ -161,7 +160,7 @@ fn restore_warning(restore: RestoreState, period: (Timestamp, Timestamp), now: T
 }
 
 /// Whether a standby has the counts of a period. `since_end` is zero for one that is still growing.
-fn is_current(lag: Duration, since_end: Duration) -> bool {
+pub fn is_current(lag: Duration, since_end: Duration) -> bool {
     lag <= if since_end.is_zero() {
         STANDBY_LAG_MAX
     } else {

@@ -45,8 +45,7 @@ impl InvokeArgs {
         };
         let client = client(&self.one.target)?
             .with_deadline(self.timeout + GRACE)
-            .forced(self.force)
-            .on_warning(crate::output::warning);
+            .forced(self.force);
         let response = client.invoke_method(&self.one.id, &self.name, &body).await?;
         output.print(&response.raw, || {
             let payload = display_payload(Some(&*response.body.payload), None);

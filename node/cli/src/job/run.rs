@@ -175,10 +175,7 @@ impl JobActionArgs {
 impl JobRunArgs {
     pub async fn run(self, output: OutputMode) -> Result<u8, CliError> {
         let job = self.job()?;
-        let client = client(&self.target)?
-            .with_deadline(DEADLINE)
-            .forced(self.force)
-            .on_warning(crate::output::warning);
+        let client = client(&self.target)?.with_deadline(DEADLINE).forced(self.force);
         if self.dry_run {
             // The node reads every device that the job targets.
             let client = client.with_deadline(std::time::Duration::from_secs(65));

@@ -6,7 +6,7 @@ use actix_web::http::header::{HeaderName, HeaderValue, LOCATION};
 use actix_web::middleware::Next;
 use actix_web::{web, Error, HttpMessage as _, HttpRequest, HttpResponse, ResponseError as _};
 use cluster::catalog::stamps::{ReplicationPhase, StampProfile};
-use node_api::stamps::LAG_HEADER;
+use node_api::stamps::{stale_copy_warning, LAG_HEADER, STANDBY_LAG_MAX};
 use node_auth::access::permission::Permission;
 use node_auth::identity::tenant::has_other_fleet_on_peer;
 
@@ -31,6 +31,7 @@ const LOCAL_ROUTES: [&str; 3] = [
 /// Routes that show and unblock the erasures on a stamp from which the tenant has moved.
 const MOVED_ROUTES: [&str; 3] = ["/api/v1/erasures", "/api/v1/archive/adopt", "/api/v1/archive/discard"];
 const EVENTS_ROUTE: &str = "/api/v1/events";
+const SQL_ROUTE: &str = "/api/v1/sql";
 
 pub struct StandbyTenant {
     active: StampProfile,
@@ -104,6 +105,10 @@ impl StandbyTenant {
         {
             let redirect = self.redirect(response.request());
             return Ok(response.into_response(redirect));
+        }
+        // A result of SQL has the warning among its notices.
+        if self.lag_ms > Some(super::millis(STANDBY_LAG_MAX)) && response.request().path() != SQL_ROUTE {
+            crate::warnings::add(response.request(), stale_copy_warning(&self.active.name));
         }
         response.headers_mut().insert(
             HeaderName::from_static(LAG_HEADER),
