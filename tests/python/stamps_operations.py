@@ -89,6 +89,7 @@ def restored(eu: Stamp, us: Stamp) -> None:
     eu.run("tenant", "resume", "alone", "--force")
     eventually("the operator's confirmation counts", lambda: eu.is_ready("alone"))
     assert "replication alone" in eu.run("audit", "list", "--output", "json")
+    assert len(eu.result("audit", "list", "--last", "1")["items"]) == 1 and "raise --last" in eu.last_stderr
     us.link(eu)
 
     eventually("a standby with nothing newer confirms", lambda: eu.is_ready("idle"))

@@ -109,7 +109,15 @@ pub async fn run(command: AuditCommand, output: OutputMode) -> Result<(), CliErr
 
 async fn list(args: &AuditListArgs, output: OutputMode) -> Result<(), CliError> {
     let client = client(&args.target)?;
-    let (records, raw_records): (Vec<_>, Vec<_>) = newest::records(&client, args).await?.into_iter().unzip();
+    let mut found = newest::records(&client, args).await?;
+    if found.len() > args.last as usize {
+        found.remove(0);
+        output::warn(&format!(
+            "only the newest {} records are shown; raise --last, or use `holdfast audit export audit.jsonl`",
+            args.last
+        ));
+    }
+    let (records, raw_records): (Vec<_>, Vec<_>) = found.into_iter().unzip();
     if output == OutputMode::Json {
         output::json(&json!({ "items": raw_records }));
         return Ok(());

@@ -46,7 +46,7 @@ struct AuditSearchPage {
     next: Option<String>,
 }
 
-/// Returns at most `args.last` records, oldest first.
+/// Returns at most `args.last` records, oldest first, and one more if there are earlier ones.
 pub async fn records(client: &ApiClient, args: &AuditListArgs) -> Result<Vec<RecordWithJson>, CliError> {
     let ago = duration::parse(&args.since).map_err(|reason| {
         CliError::new(Exit::Usage, format!("--since {} is not a valid duration", args.since))
@@ -55,7 +55,7 @@ pub async fn records(client: &ApiClient, args: &AuditListArgs) -> Result<Vec<Rec
     })?;
     let ago = u64::try_from(ago.as_millis()).unwrap_or(u64::MAX);
     let now = now().0;
-    let last = args.last as usize;
+    let last = args.last as usize + 1;
     // Collected newest first and reversed at the end.
     let mut found: Vec<RecordWithJson> = Vec::new();
     let mut spans = vec![SearchRange {
@@ -100,7 +100,7 @@ async fn page(
         device: args.device.clone(),
         object: args.object.clone(),
         kind: kind.map(|kind| kind.get_name().to_owned()),
-        limit: Some(args.last.clamp(100, 1000).to_string()),
+        limit: Some((args.last + 1).clamp(100, 1000).to_string()),
         cursor,
         timeout_ms: None,
         order: None,
