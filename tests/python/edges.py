@@ -173,6 +173,7 @@ def rules(cloud: Stamp, edge: Stamp) -> None:
     site.plug()
     site.run("edge", "status", "--wait", "30s")
     eventually("the lost alarm is a problem", lambda: "hot:pump" in str(site.status()["problems"]))
+    assert "started with an empty disk" in str(site.status()["problems"])
     site.store("pump", [{"t": 92}])
     eventually("an alarm from a new disk replaces the old one", lambda: len(pager) == 5)
     eventually("the problem ends", lambda: "hot:pump" not in str(site.status()["problems"]))

@@ -1,9 +1,15 @@
 //! The metrics of an edge. The edge and all upstream nodes export the same series.
 
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
+
 use actors::device::DeviceState;
 use cluster::edge_links::EdgeFigures;
 
 use crate::protocol::EdgeReport;
+
+/// The totals in the last report of each edge. They start again with a new disk, but a counter cannot decrease.
+static EXPORTED_TOTALS: Mutex<BTreeMap<(String, String), [u64; 4]>> = Mutex::new(BTreeMap::new());
 
 pub(crate) fn figures(report: &EdgeReport, oldest_unsent_ms: u64, edge: &DeviceState) -> EdgeFigures {
     let modules = crate::module_health(edge, report.has_agent).into_values();
@@ -47,10 +53,16 @@ pub(crate) fn export((tenant, edge): (&str, &str), is_connected: Option<bool>, f
     ] {
         metrics::gauge!(name, &labels).set(value.map_or(f64::NAN, |value| value as f64));
     }
-    if let Some(figures) = figures {
-        metrics::counter!("holdfast_edge_dropped_messages_total", &labels).absolute(figures.dropped);
-        metrics::counter!("holdfast_edge_damaged_messages_total", &labels).absolute(figures.damaged);
-        metrics::counter!("holdfast_edge_restore_lost_records_total", &labels).absolute(figures.lost_in_restore);
-        metrics::counter!("holdfast_edge_rejected_messages_total", &labels).absolute(figures.rejected);
+    let Some(figures) = figures else { return };
+    let totals = [
+        ("holdfast_edge_dropped_messages_total", figures.dropped),
+        ("holdfast_edge_damaged_messages_total", figures.damaged),
+        ("holdfast_edge_restore_lost_records_total", figures.lost_in_restore),
+        ("holdfast_edge_rejected_messages_total", figures.rejected),
+    ];
+    let mut exported = EXPORTED_TOTALS.lock().unwrap_or_else(PoisonError::into_inner);
+    let previous = exported.entry((tenant.to_owned(), edge.to_owned())).or_default();
+    for ((name, total), previous) in totals.into_iter().zip(previous) {
+        metrics::counter!(name, &labels).increment(total.saturating_sub(std::mem::replace(previous, total)));
     }
 }

@@ -154,13 +154,23 @@ pub struct EdgeReport {
     pub mirrors_children: bool,
     /// Only those with a fault.
     pub rules: Vec<RuleHealth>,
+    /// Set by upstream, as long as it is a problem.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub empty_disk: Option<EmptyDiskStart>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct EmptyDiskStart {
+    pub at: Timestamp,
+    /// The records that the last report from the previous disk listed as not uploaded.
+    pub backlog: u64,
 }
 
 impl EdgeReport {
     /// Omits the last rules and problems if upstream would reject the report for its size.
     pub(crate) fn shorten(&mut self) {
-        // Upstream may add a problem.
-        while serde_json::to_vec(self).is_ok_and(|json| json.len() > REPORT_BYTES_MAX - 512) {
+        // Upstream may add problems.
+        while serde_json::to_vec(self).is_ok_and(|json| json.len() > REPORT_BYTES_MAX - 768) {
             if self.rules.pop().is_none() && self.problems.pop().is_none() {
                 return;
             }

@@ -115,7 +115,10 @@ pub fn status(edge: &EdgeView) {
     if edge.damaged > 0 {
         field(
             "damaged",
-            format!("{} records were lost to disk damage; replace the disk", edge.damaged),
+            format!(
+                "{} records were lost to disk damage, or more if the edge had crashed; replace the disk",
+                edge.damaged
+            ),
         );
     }
     if let count @ 1.. = edge.lost_in_restore {

@@ -3,6 +3,7 @@
 mod children;
 mod copies;
 mod downstream;
+mod empty_disk;
 mod erasure_filter;
 mod forwarded;
 mod ingest;

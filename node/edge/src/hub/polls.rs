@@ -9,6 +9,7 @@ use cluster::edge_links::LinkSummary;
 use tokio::time::{sleep, timeout};
 
 use super::copies::instances;
+use super::empty_disk::flag_empty_disk;
 use super::{era_of, EdgeHub};
 use crate::calls::{call_for_state, read_state};
 use crate::envelope::RequestHeader;
@@ -63,7 +64,11 @@ impl EdgeHub {
         if is_other_era {
             report.position = Some(stored_position(&state));
         }
-        let is_flagged = self.flag_stranded_children(edge, &mut report).await;
+        let stored = state
+            .edge_identity()
+            .and_then(|it| serde_json::from_str(&it.report).ok());
+        let mut is_flagged = flag_empty_disk(&stored.unwrap_or_default(), &mut report, self.cluster.clock().now());
+        is_flagged |= self.flag_stranded_children(edge, &mut report).await;
         if self.flag_withheld_devices(edge, &mut report).await || is_flagged || is_other_era {
             poll.report = serde_json::json!(report).to_string();
         }

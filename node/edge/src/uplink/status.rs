@@ -138,6 +138,7 @@ impl EdgeUplink {
                 problems,
                 mirrors_children: self.can_mirror_children(),
                 rules: diagnostics.rules,
+                empty_disk: None,
             },
             state,
         };
