@@ -6,7 +6,7 @@ use std::io;
 
 use serde::{Deserialize, Serialize};
 
-use crate::device::{CloudToDeviceMessage, CommandResponse, DeviceState, Event, Qos, Refusal, TakenMessage};
+use crate::device::{CloudToDeviceMessage, CommandResponse, DeviceState, Duplicate, Event, Qos, Refusal, TakenMessage};
 use crate::id::{DeviceKey, GatewayId, NodeId, ShardId};
 use crate::time::Timestamp;
 use crate::wire::receipt::Receipt;
@@ -40,6 +40,8 @@ pub struct Submission {
     pub reply: ReplyTo,
     /// Sent after the commit; dropped if the item does not commit.
     pub downlinks: Vec<Downlink>,
+    /// Compared with the stored messages after the commit.
+    pub duplicates: Vec<Duplicate>,
 }
 
 /// Loads the state of a device when its actor is activated.

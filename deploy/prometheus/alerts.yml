@@ -282,12 +282,12 @@ groups:
             increase(holdfast_mqtt_publishes_dropped_total{reason!~"connection_closed|unconfirmed|back_end"}[15m]) > 0
             or (
               holdfast_mqtt_publishes_dropped_total{reason!~"connection_closed|unconfirmed|back_end"} > 0
-              unless holdfast_mqtt_publishes_dropped_total offset 15m
+              unless last_over_time(holdfast_mqtt_publishes_dropped_total[15m] offset 15m)
             )
             or increase(holdfast_mqtt_publishes_dropped_total{reason="connection_closed"}[15m]) > 100
             or (
               holdfast_mqtt_publishes_dropped_total{reason="connection_closed"} > 100
-              unless holdfast_mqtt_publishes_dropped_total offset 15m
+              unless last_over_time(holdfast_mqtt_publishes_dropped_total[15m] offset 15m)
             )
           )
         for: 0s
@@ -296,17 +296,36 @@ groups:
           summary: "{{ $labels.job }} has dropped QoS 0 messages: {{ $labels.reason }}"
           runbook: docs/operations.md#holdfastqos0dropped
 
+      - alert: HoldfastMessageIdsReused
+        # The series appears with its first increment, which increase() alone would miss.
+        expr: |
+          sum by (job) (
+            increase(holdfast_message_ids_reused_total[1h]) > 0
+            or (holdfast_message_ids_reused_total > 0 unless last_over_time(holdfast_message_ids_reused_total[15m] offset 1h))
+          )
+        for: 0s
+        labels: { severity: ticket }
+        annotations:
+          summary: "Devices of {{ $labels.job }} lose messages because they reuse message ids"
+          runbook: docs/operations.md#holdfastmessageidsreused
+
       - alert: HoldfastProfileFallbacks
-        expr: sum by (job, tenant, profile, reason) (rate(holdfast_profile_fallbacks_total[15m])) > 0
-        for: 30m
+        # It also fires for devices that send only once an hour or a day.
+        expr: |
+          sum by (job, tenant, profile, reason) (increase(holdfast_profile_fallbacks_total[15m])) > 0
+          and sum by (job, tenant, profile, reason) (increase(holdfast_profile_fallbacks_total[25h] offset 30m)) > 0
+        for: 0s
         labels: { severity: ticket }
         annotations:
           summary: "The profile {{ $labels.profile }} of tenant {{ $labels.tenant }} cannot map some messages"
           runbook: docs/operations.md#holdfastprofilefallbacks
 
       - alert: HoldfastSparkplugFaults
-        expr: sum by (job, tenant, reason) (rate(holdfast_sparkplug_faults_total{reason!="stale_death"}[15m])) > 0
-        for: 30m
+        # It also fires for devices that send only once an hour or a day.
+        expr: |
+          sum by (job, tenant, reason) (increase(holdfast_sparkplug_faults_total{reason!="stale_death"}[15m])) > 0
+          and sum by (job, tenant, reason) (increase(holdfast_sparkplug_faults_total{reason!="stale_death"}[25h] offset 30m)) > 0
+        for: 0s
         labels: { severity: ticket }
         annotations:
           summary: "Sparkplug B messages of tenant {{ $labels.tenant }} keep having the fault {{ $labels.reason }}"
@@ -482,7 +501,7 @@ groups:
         expr: |
           sum by (job, tenant) (
             increase(holdfast_archive_bad_time_total[1h]) > 0
-            or (holdfast_archive_bad_time_total > 0 unless holdfast_archive_bad_time_total offset 1h)
+            or (holdfast_archive_bad_time_total > 0 unless last_over_time(holdfast_archive_bad_time_total[15m] offset 1h))
           )
         for: 0s
         labels: { severity: ticket }
@@ -622,7 +641,10 @@ groups:
           runbook: docs/operations.md#holdfastedgebufferfull
 
       - alert: HoldfastEdgeLostMessages
-        expr: max by (job, tenant, edge) (increase(holdfast_edge_dropped_messages_total[15m]) + increase(holdfast_edge_rejected_messages_total[15m])) > 0
+        # The comparison covers an outage of upstream, after which the series returns with a higher value.
+        expr: |
+          max by (job, tenant, edge) (increase(holdfast_edge_dropped_messages_total[15m]) + increase(holdfast_edge_rejected_messages_total[15m])) > 0
+          or max by (job, tenant, edge) (holdfast_edge_dropped_messages_total) > max by (job, tenant, edge) (last_over_time(holdfast_edge_dropped_messages_total[1d] offset 15m))
         for: 0s
         labels: { severity: ticket }
         annotations:
@@ -630,7 +652,9 @@ groups:
           runbook: docs/operations.md#holdfastedgelostmessages
 
       - alert: HoldfastEdgeDiskDamaged
-        expr: max by (job, tenant, edge) (increase(holdfast_edge_damaged_messages_total[1h])) > 0
+        expr: |
+          max by (job, tenant, edge) (increase(holdfast_edge_damaged_messages_total[1h])) > 0
+          or max by (job, tenant, edge) (holdfast_edge_damaged_messages_total) > max by (job, tenant, edge) (last_over_time(holdfast_edge_damaged_messages_total[1d] offset 1h))
         for: 0s
         labels: { severity: ticket }
         annotations:
@@ -742,6 +766,19 @@ groups:
           summary: "Retention deleted {{ $labels.topic }} records before consumer group {{ $labels.group }} read them"
           runbook: docs/operations.md#holdfastconsumerlostrecords
 
+      - alert: HoldfastReaderSkippedRecords
+        # The series appears with its first increment, which increase() alone would miss.
+        expr: |
+          sum by (job, protocol) (
+            increase(holdfast_reader_gaps_total[1h]) > 0
+            or (holdfast_reader_gaps_total > 0 unless last_over_time(holdfast_reader_gaps_total[15m] offset 1h))
+          )
+        for: 0s
+        labels: { severity: ticket }
+        annotations:
+          summary: "Retention deleted records before an {{ $labels.protocol }} reader read them"
+          runbook: docs/operations.md#holdfastreaderskippedrecords
+
       - alert: HoldfastRestoreDrillFailed
         # If the drill report could not be stored, only the node that ran the drill reports the failure.
         expr: max by (job) (holdfast_backup_drill_failed) == 1
@@ -813,7 +850,7 @@ groups:
         expr: |
           sum by (job, tenant, route) (
             increase(holdfast_route_records_total{outcome="unevaluated"}[1h]) > 0
-            or (holdfast_route_records_total{outcome="unevaluated"} > 0 unless holdfast_route_records_total{outcome="unevaluated"} offset 1h)
+            or (holdfast_route_records_total{outcome="unevaluated"} > 0 unless last_over_time(holdfast_route_records_total{outcome="unevaluated"}[15m] offset 1h))
           )
         for: 0s
         labels: { severity: ticket }
@@ -829,9 +866,25 @@ groups:
           summary: "Delivery of alarm notifications is failing"
           runbook: docs/operations.md#holdfastnotificationsfailing
 
+      - alert: HoldfastNotificationsLost
+        # The series appears with its first increment, which increase() alone would miss.
+        expr: |
+          sum by (job, outcome) (
+            increase(holdfast_notices_total{outcome=~"dead|replaced"}[1h]) > 0
+            or (holdfast_notices_total{outcome=~"dead|replaced"} > 0 unless last_over_time(holdfast_notices_total{outcome=~"dead|replaced"}[15m] offset 1h))
+          )
+        for: 0s
+        labels: { severity: ticket }
+        annotations:
+          summary: "Alarm notifications were not delivered: {{ $labels.outcome }}"
+          runbook: docs/operations.md#holdfastnotificationslost
+
       - alert: HoldfastRuleReadingsUnevaluated
-        expr: sum by (job, tenant, rule, reason) (increase(holdfast_rule_unevaluated_total{reason!="missing_value"}[15m])) > 0
-        for: 30m
+        # It also fires for devices that send only once an hour or a day.
+        expr: |
+          sum by (job, tenant, rule, reason) (increase(holdfast_rule_unevaluated_total{reason!="missing_value"}[15m])) > 0
+          and sum by (job, tenant, rule, reason) (increase(holdfast_rule_unevaluated_total{reason!="missing_value"}[25h] offset 30m)) > 0
+        for: 0s
         labels: { severity: ticket }
         annotations:
           summary: "Rule {{ $labels.rule }} cannot evaluate some readings: {{ $labels.reason }}"
@@ -862,8 +915,11 @@ groups:
           runbook: docs/operations.md#holdfasterrorbudgetspent
 
       - alert: HoldfastDecodeErrors
-        expr: sum by (job, tenant, format) (rate(holdfast_decode_errors_total[15m])) > 0
-        for: 30m
+        # It also fires for devices that send only once an hour or a day.
+        expr: |
+          sum by (job, tenant, format) (increase(holdfast_decode_errors_total[15m])) > 0
+          and sum by (job, tenant, format) (increase(holdfast_decode_errors_total[25h] offset 30m)) > 0
+        for: 0s
         labels: { severity: ticket }
         annotations:
           summary: "Messages of tenant {{ $labels.tenant }} keep failing to decode as {{ $labels.format }}"
@@ -882,7 +938,7 @@ groups:
         expr: |
           sum by (job, tenant, model) (
             increase(holdfast_model_reported_writes_total[1h]) > 0
-            or (holdfast_model_reported_writes_total unless holdfast_model_reported_writes_total offset 1h)
+            or (holdfast_model_reported_writes_total unless last_over_time(holdfast_model_reported_writes_total[15m] offset 1h))
           )
         for: 0s
         labels: { severity: ticket }

@@ -320,6 +320,75 @@ tests:
               summary: Sparkplug B messages of tenant t keep having the fault unknown_alias
               runbook: docs/operations.md#holdfastsparkplugfaults
 
+  - name: a device whose hourly readings cannot be evaluated, and a short burst of late readings
+    interval: 1m
+    input_series:
+      - series: 'holdfast_rule_unevaluated_total{job="holdfast", tenant="t", rule="hot", reason="wrong_type"}'
+        values: '1x59 2x59 3x59'
+      - series: 'holdfast_rule_unevaluated_total{job="holdfast", tenant="t", rule="hot", reason="late"}'
+        values: '0x94 1+1x10 11x60'
+    alert_rule_test:
+      - eval_time: 126m
+        alertname: HoldfastRuleReadingsUnevaluated
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: holdfast, tenant: t, rule: hot, reason: wrong_type }
+            exp_annotations:
+              summary: "Rule hot cannot evaluate some readings: wrong_type"
+              runbook: docs/operations.md#holdfastrulereadingsunevaluated
+
+  - name: single losses whose series appear with them
+    interval: 1m
+    input_series:
+      - series: 'holdfast_message_ids_reused_total{job="holdfast"}'
+        values: '_x5 1x90'
+      - series: 'holdfast_reader_gaps_total{job="holdfast", protocol="amqp"}'
+        values: '_x5 1x14 stale 1x75'
+      - series: 'holdfast_notices_total{job="holdfast", outcome="replaced"}'
+        values: '_x5 1x90'
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: HoldfastMessageIdsReused
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: holdfast }
+            exp_annotations:
+              summary: Devices of holdfast lose messages because they reuse message ids
+              runbook: docs/operations.md#holdfastmessageidsreused
+      - eval_time: 10m
+        alertname: HoldfastReaderSkippedRecords
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: holdfast, protocol: amqp }
+            exp_annotations:
+              summary: Retention deleted records before an amqp reader read them
+              runbook: docs/operations.md#holdfastreaderskippedrecords
+      - eval_time: 10m
+        alertname: HoldfastNotificationsLost
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: holdfast, outcome: replaced }
+            exp_annotations:
+              summary: "Alarm notifications were not delivered: replaced"
+              runbook: docs/operations.md#holdfastnotificationslost
+      - eval_time: 80m
+        alertname: HoldfastMessageIdsReused
+      # An hour after a failed scrape.
+      - eval_time: 80m
+        alertname: HoldfastReaderSkippedRecords
+
+  - name: an edge that has dropped messages during an outage of upstream
+    interval: 1m
+    input_series:
+      - series: 'holdfast_edge_dropped_messages_total{job="holdfast", tenant="t", edge="e"}'
+        values: '0x5 _x30 900x30'
+    alert_rule_test:
+      - eval_time: 40m
+        alertname: HoldfastEdgeLostMessages
+        exp_alerts:
+          - exp_labels: { severity: ticket, job: holdfast, tenant: t, edge: e }
+            exp_annotations:
+              summary: Edge e has dropped messages, or upstream has rejected them
+              runbook: docs/operations.md#holdfastedgelostmessages
+      - eval_time: 60m
+        alertname: HoldfastEdgeLostMessages
+
   - name: a shard that has repeated leader elections
     interval: 15s
     input_series:

@@ -40,6 +40,35 @@ fn retry_with_the_same_message_id_is_stored_once() {
     assert_eq!(bodies(&cluster, 2, "retry"), [json!("one"), json!("two")]);
 }
 
+#[test]
+fn a_message_id_that_is_reused_for_another_body_is_counted() {
+    let cluster = DevCluster::up(1);
+    let http = cluster.http(1);
+    let mut raw = RawMqttClient::connected(cluster.node(1).mqtt, 5, "reuse");
+    for (body, expected) in [(b"1", 0.0), (b"1", 0.0), (b"2", 1.0)] {
+        raw.send(&publish_with(
+            "devices/reuse/telemetry",
+            1,
+            &[("message-id", "a")],
+            body,
+        ));
+        assert_eq!(raw.puback(1), 0);
+        assert_eq!(http.metric("holdfast_message_ids_reused_total"), expected);
+    }
+    let batch = [("a", 1), ("a", 3), ("b", 4), ("b", 4), ("b", 5)];
+    let batch = json!(batch.map(|(id, body)| json!({"message_id": id, "body": body})));
+    let headers = [("Content-Type", "application/json")];
+    http.send(
+        "POST",
+        "/api/v1/devices/reuse/telemetry/batch",
+        &headers,
+        batch.to_string(),
+    )
+    .expect(200);
+    assert_eq!(http.metric("holdfast_message_ids_reused_total"), 3.0);
+    assert_eq!(bodies(&cluster, 1, "reuse"), [1, 4]);
+}
+
 /// G3: without a message id, DUP resends are deduplicated, even on another node after a kill.
 #[test]
 fn dup_resend_after_gateway_kill_is_stored_once() {

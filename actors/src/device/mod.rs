@@ -13,6 +13,7 @@ mod credentials;
 mod decide;
 mod dedup;
 mod document;
+mod duplicates;
 mod event;
 mod exactly_once;
 mod extensions;
@@ -52,6 +53,7 @@ pub use credentials::{
 use decide::check_properties;
 pub use decide::{check_telemetry, decide, test_run_mark, TEST_RUN_MARK_PREFIX};
 pub use dedup::DedupWindows;
+pub use duplicates::Duplicate;
 pub use event::{Event, MessageQueued, SessionOpened, TelemetryRecorded, TwinSectionChanged};
 pub use exactly_once::{
     ExactlyOnceCommand, ExactlyOnceStep, PacketIdChanged, UnreleasedPacket, UnreleasedPackets, UNRELEASED_MAX,

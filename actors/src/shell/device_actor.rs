@@ -16,8 +16,8 @@ use super::downlink::{downlinks, notify_edges};
 use super::live_policy::LivePolicy;
 use super::spawn::{DeviceSpawner, DeviceTask};
 use crate::device::{
-    answer, apply, decide, fork_event, Command, CommandResponse, DeviceState, DeviceTwin, Event, FailoverMark, Policy,
-    RecoveryCommand, Refusal, VersionFloor,
+    answer, apply, decide, fork_event, Command, CommandResponse, DeviceState, DeviceTwin, Duplicate, Event,
+    FailoverMark, Policy, RecoveryCommand, Refusal, VersionFloor,
 };
 use crate::id::{DeviceKey, TenantId};
 use crate::ports::{Downlink, EventJournal, ReplyTo, Submission, Ticket};
@@ -176,14 +176,20 @@ impl DeviceActor {
                 .and_then(|events| edge::check_local_change(&self.head, &queued.command, &events).map(|()| events));
         }
         let edge_before = policy.edge_of(&self.slot.key, &self.head);
+        let mut duplicates = Vec::new();
         let (events, outcome, downlinks) = match decided {
             Ok(events) if matches!(events[..], [Event::TombstonePurged]) => {
                 return self.purge(queued.reply, at);
             }
             Ok(mut events) => {
                 let forked = self.twin_to_fork(&events);
+                let replaced = self.replaced_notifications();
                 let (answer, mut downlinks) = self.advance(&queued.command, &events, at);
+                duplicates = Duplicate::in_command(&queued.command, &events, &answer);
                 self.evaluate_rules(&queued.command, (&mut events, &mut downlinks), &policy, at);
+                if let count @ 1.. = self.replaced_notifications().saturating_sub(replaced) {
+                    self.report_replaced_notifications(count, replaced == 0);
+                }
                 if let Some((before, since)) = forked {
                     self.record_fork((&before, since), &queued.command, &mut events, at);
                 }
@@ -210,8 +216,23 @@ impl DeviceActor {
             outcome,
             reply: queued.reply,
             downlinks,
+            duplicates,
         });
         self.slot.last_ticket.set(ticket);
+    }
+
+    /// How many notifications the pending ones have replaced, because the device's list was full.
+    fn replaced_notifications(&self) -> u64 {
+        let pending = self.head.rules.iter().flat_map(|rules| &rules.pending);
+        pending.map(|it| u64::from(it.merged)).sum()
+    }
+
+    fn report_replaced_notifications(&self, count: u64, is_first: bool) {
+        metrics::counter!("holdfast_notices_total", "outcome" => "replaced").increment(count);
+        if is_first {
+            let device = &self.slot.key;
+            tracing::warn!(%device, "too many notifications are pending; new ones replace earlier ones");
+        }
     }
 
     /// Between a failover and the failback: the twin before the command, and the time of the failover.
@@ -309,6 +330,7 @@ impl DeviceActor {
             outcome: Ok(CommandResponse::Done),
             reply,
             downlinks: Vec::new(),
+            duplicates: Vec::new(),
         });
         self.slot.last_ticket.set(ticket);
     }

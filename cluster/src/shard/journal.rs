@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use actors::device::{CommandResponse, Refusal};
+use actors::device::{CommandResponse, Duplicate, Refusal};
 use actors::id::{DeviceKey, NodeId};
 use actors::level::{CurrentLevel, Level};
 use actors::ports::{CallError, CallReply, Downlink, EventJournal, ReplyTo, Submission, Ticket};
@@ -24,6 +24,7 @@ use super::batch::BatchBuilder;
 use super::fence::CatalogFence;
 use super::proposal_scheduler::{ProposalPermit, ProposalScheduler, ProposalSlot};
 use super::reads;
+use super::reused_ids::ReusedIdReporter;
 use crate::config::BatchingDelay;
 use crate::quota::Meters;
 use crate::raft::group::{with_drop_guard, ProposeError, ProposeResult, RaftGroup};
@@ -48,6 +49,7 @@ struct PendingItem {
     outcome: Result<CommandResponse, Refusal>,
     reply: ReplyTo,
     downlinks: Vec<Downlink>,
+    duplicates: Vec<Duplicate>,
 }
 
 #[derive(Default)]
@@ -110,6 +112,7 @@ pub struct ShardJournal {
     work: Arc<Notify>,
     scheduler: Arc<ProposalScheduler>,
     slot: Arc<ProposalSlot>,
+    reused_ids: ReusedIdReporter,
     replicate_seconds: metrics::Histogram,
     batch_items: metrics::Histogram,
 }
@@ -141,6 +144,7 @@ impl EventJournal for ShardJournal {
             outcome: item.outcome,
             reply: item.reply,
             downlinks: item.downlinks,
+            duplicates: item.duplicates,
         });
         batch.last = ticket;
         if is_first && is_deferrable {
@@ -180,6 +184,7 @@ impl ShardJournal {
             slot: ProposalSlot::new(work.clone()),
             work,
             scheduler,
+            reused_ids: ReusedIdReporter::default(),
             replicate_seconds: metrics::histogram!("holdfast_stage_seconds", "stage" => "replicate"),
             batch_items: metrics::histogram!("holdfast_batch_items"),
         })
@@ -443,8 +448,10 @@ impl ShardJournal {
             outcome,
             reply,
             downlinks,
+            duplicates,
             ..
         } = pending;
+        self.reused_ids.check(&self.group.shared, &key, &duplicates);
         for downlink in downlinks {
             (self.downlink)(downlink);
         }

@@ -31,6 +31,7 @@ pub mod quarantine;
 pub mod reads;
 pub mod renumbering;
 pub mod replication;
+mod reused_ids;
 pub mod rows;
 pub mod runtime;
 pub mod search;

@@ -319,16 +319,20 @@ fn applied_in(view: &dyn StateView, space: KeySpace) -> io::Result<u64> {
 
 /// Returns the receipt of a retained telemetry message.
 pub fn receipt_of(shared: &GroupShared, key: &DeviceKey, seq: u64) -> io::Result<Option<Receipt>> {
+    Ok(retained_row(shared, key, seq)?.map(|row| row.receipt))
+}
+
+pub(super) fn retained_row(shared: &GroupShared, key: &DeviceKey, seq: u64) -> io::Result<Option<TelemetryRow>> {
     // Most duplicates refer to messages written to the store long ago. If the device has since been deleted and
     // registered again, the store may still hold the old device's messages.
     let registered_at = shared.registered_at(key);
     let settled = row_of(&*shared.store.view(), shared.space(), key, seq)?;
     let settled = settled.filter(|row| registered_at.is_none_or(|at| row.enqueued_at > at));
-    if let Some(row) = settled {
-        return Ok(Some(row.receipt));
+    if settled.is_some() {
+        return Ok(settled);
     }
     let (space, view) = shared.pinned()?;
-    Ok(row_of(&*view, space, key, seq)?.map(|row| row.receipt))
+    row_of(&*view, space, key, seq)
 }
 
 fn row_of(view: &dyn StateView, space: KeySpace, key: &DeviceKey, seq: u64) -> io::Result<Option<TelemetryRow>> {

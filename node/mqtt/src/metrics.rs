@@ -7,7 +7,7 @@ use std::time::Duration;
 use actors::time::Timestamp;
 use metrics::{counter, gauge, histogram, Counter, Histogram};
 use node_base::clock::now;
-use node_base::observe::metrics::names::INGEST_MESSAGES;
+use node_base::observe::metrics::names::{INGEST_MESSAGES, READER_GAPS};
 use node_base::observe::mqtt::{
     ACK_SECONDS, BUFFERED, CHILDREN, CHILDREN_REFUSED, CLOSES_DROPPED, CLOSES_PENDING, CONNECTIONS, CONNECTS,
     DOWNLINKS, DOWNLINKS_DROPPED, ENDS, MESSAGE_SECONDS, METHOD_ANSWERS_IGNORED, PACED_RATE, PUBACKS, PUBLISHES,
@@ -143,6 +143,10 @@ pub(super) fn downlink(kind: &'static str) {
 
 pub(super) fn downlink_dropped(reason: &'static str) {
     counter!(DOWNLINKS_DROPPED, "reason" => reason).increment(1);
+}
+
+pub(super) fn reader_gap() {
+    counter!(READER_GAPS, "protocol" => "mqtt").increment(1);
 }
 
 pub(super) fn reader_connected() {

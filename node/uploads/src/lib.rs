@@ -18,7 +18,6 @@ use cluster::catalog::stamps::{ReplicationPhase, Stamps};
 use cluster::catalog::Definitions;
 use cluster::Cluster;
 use node_auth::keys::Keyring;
-use node_base::clock::now;
 use node_base::rfc3339;
 use node_config::uploads::UploadSection;
 use node_config::NodeConfig;
@@ -203,15 +202,17 @@ impl UploadStore {
         }
     }
 
-    /// The message that tells applications about an uploaded file.
+    /// The message that tells applications about an uploaded file. A repetition has the same id and body.
     pub async fn notification(&self, grant: &UploadGrant) -> Result<TelemetryMessage, UploadError> {
-        let size = self.size(grant).await?.ok_or(UploadError::MissingFile)?;
+        let name = BlobStore::stored_name(&grant.object);
+        let file = self.open().await?.version_stored(&name).await?;
+        let file = file.ok_or(UploadError::MissingFile)?;
         let body = json!({
             "deviceId": grant.device.device,
             "blobName": grant.blob_name(),
-            "blobUri": format!("{}/{}", self.location.location, BlobStore::stored_name(&grant.object)),
-            "blobSizeInBytes": size,
-            "lastUpdatedTime": rfc3339::text(now()),
+            "blobUri": format!("{}/{name}", self.location.location),
+            "blobSizeInBytes": file.bytes,
+            "lastUpdatedTime": rfc3339::text(file.modified),
         });
         Ok(TelemetryMessage {
             stream: "file-upload".to_owned(),

@@ -63,6 +63,7 @@ async fn write(group: &RaftGroup, fence: CatalogFence, name: &str) -> u64 {
         outcome: Ok(CommandResponse::Done),
         reply: ReplyTo::new(move |result| drop(tx.send(result))),
         downlinks: Vec::new(),
+        duplicates: Vec::new(),
     });
     rx.await.unwrap().unwrap();
     group.applied_index() - before

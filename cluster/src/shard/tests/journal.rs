@@ -87,6 +87,7 @@ impl JournalHarness {
             outcome: Ok(CommandResponse::Done),
             reply: ReplyTo::new(move |result| record(&answers, number, result)).deferrable(self.is_deferrable),
             downlinks,
+            duplicates: Vec::new(),
         })
     }
 

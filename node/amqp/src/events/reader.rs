@@ -247,6 +247,7 @@ impl AmqpClient {
             Err(error) => return self.end_link((channel, handle), error),
         };
         if matches!(reader.from, FeedStart::Number(from) if from < page.oldest) {
+            metrics::counter!(names::READER_GAPS, "protocol" => "amqp").increment(1);
             tracing::warn!(
                 group = ?reader.group.name, shard = %reader.shard, oldest = page.oldest,
                 "retention deleted records before an Event Hubs reader read them"

@@ -18,6 +18,8 @@ macro_rules! metrics_table {
 metrics_table! {
     INGEST_MESSAGES Counter "holdfast_ingest_messages_total" ["outcome"] "messages"
         "Telemetry messages received, by outcome: acknowledged, repeated, refused, overloaded, not_leader or unknown.";
+    MESSAGE_IDS_REUSED Counter "holdfast_message_ids_reused_total" [] "messages"
+        "Telemetry messages that were not stored because a retained message with another body has the same id.";
     STAGE_SECONDS Histogram "holdfast_stage_seconds" ["stage"] "seconds"
         "Write latency by stage: admission, route, decide, replicate, fsync, apply.";
     RAFT_LEADER Gauge "holdfast_raft_leader" ["shard"] "1"
@@ -279,6 +281,8 @@ metrics_table! {
          an Event Hubs reader without an epoch, the node that serves it.";
     CONSUMER_EXPIRED Gauge "holdfast_consumer_group_expired_records" ["tenant", "group", "topic"] "records"
         "Records after a consumer group's committed offsets that retention has deleted.";
+    READER_GAPS Counter "holdfast_reader_gaps_total" ["protocol"] "gaps"
+        "Times that an MQTT or AMQP reader of a feed has skipped records that retention had deleted.";
     KAFKA_CONNECTIONS Gauge "holdfast_kafka_connections" [] "connections"
         "Open Kafka connections on this node.";
     KAFKA_RECORDS Counter "holdfast_kafka_records_total" [] "records"
@@ -305,7 +309,7 @@ metrics_table! {
     ROUTE_DEAD_LETTERS_UNSTORED Counter "holdfast_route_dead_letters_unstored_total" ["tenant", "route"] "records"
         "Skipped records that were not stored as dead letters: the device is deleted, or an upgrade is not finished.";
     NOTICES Counter "holdfast_notices_total" ["outcome"] "notices"
-        "Alarm notifications by outcome: sent, dead (dead-lettered) or failed (the destination was unreachable).";
+        "Alarm notifications by outcome: sent, dead (dead-lettered), failed (the destination was unreachable) or replaced (too many were pending).";
     SLO_EVENTS Counter "holdfast_slo_events_total" ["tenant", "slo"] "events"
         "Events, or minutes with timeslices, that this node has added to an SLO as its evaluator. Sum over nodes.";
     SLO_BAD_EVENTS Counter "holdfast_slo_bad_events_total" ["tenant", "slo"] "events"

@@ -86,6 +86,7 @@ impl SubscriberSession<'_> {
         };
         part.is_fetching = false;
         if page.oldest > part.next {
+            metrics::reader_gap();
             tracing::warn!(
                 client = self.reading.client_id, shard = %at.1, from = part.next, to = page.oldest,
                 "records skipped because they were deleted by retention before the application read them"
