@@ -11,7 +11,9 @@ import subprocess
 import sys
 import tempfile
 import tomllib
+from collections.abc import Mapping
 from pathlib import Path
+from typing import Any
 
 from building import available_cpus
 from candidate import prepare
@@ -73,6 +75,13 @@ def measure(command: str, results: Path) -> list[Report]:
     return reports
 
 
+def region(measurement: Mapping[str, Any], reports: list[Report]) -> str:
+    parts = [table(it, reports) for it in measurement["tables"]]
+    if notes := qualifying_notes(reports):
+        parts.append("\n".join(f"- {note}" for note in notes))
+    return "\n\n".join([*parts, f"Method: `{measurement['command']}`"])
+
+
 def main() -> None:
     measurements = tomllib.loads((ROOT / ".ci/figures.toml").read_text())
     parser = argparse.ArgumentParser(description=__doc__)
@@ -99,14 +108,24 @@ def main() -> None:
         sys.exit(f"{results} has results from another machine or other peers; delete it to measure again")
     recorded.write_text(environment)
 
-    reports = {name: measure(it["command"], results / f"{name}.json") for name, it in measurements.items()}
-    page = replace_region(PAGE.read_text(), "environment", environment)
+    reports: dict[str, list[Report]] = {}
+    regions = {"environment": environment}
     for name, measurement in measurements.items():
-        parts = [table(it, reports[name]) for it in measurement["tables"]]
-        if notes := qualifying_notes(reports[name]):
-            parts.append("\n".join(f"- {note}" for note in notes))
-        parts.append(f"Method: `{measurement['command']}`")
-        page = replace_region(page, name, "\n\n".join(parts))
+        file = results / f"{name}.json"
+        # One failure must not waste the hours in which the others could run.
+        try:
+            reports[name] = measure(measurement["command"], file)
+            regions[name] = region(measurement, reports[name])
+            print(regions[name], flush=True)
+        except MissingFigure as error:
+            print(f"FAILED {name}: {error}; delete {file} to measure it again", flush=True)
+        except subprocess.CalledProcessError as error:
+            print(f"FAILED {name}: {error}", flush=True)
+    if failed := [name for name in measurements if name not in regions]:
+        sys.exit(f"failed to measure {', '.join(failed)}")
+    page = PAGE.read_text()
+    for name, text in regions.items():
+        page = replace_region(page, name, text)
     maximum = cell(HEADLINE_METRIC, reports["fleet-maximum"], with_range=False)
     readme = replace_region(README.read_text(), "headline", HEADLINE.format(maximum=maximum, cpus=available_cpus()))
     PAGE.write_text(page)

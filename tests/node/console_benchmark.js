@@ -109,6 +109,7 @@ async function following(view, link, parts) {
 async function report(what, measure) {
   const all = [];
   while (all.length < REPETITIONS) all.push(Math.round(await measure()));
+  assert(all.every(Number.isFinite), `${what}: the page did not load in time`);
   const sorted = all.toSorted((a, b) => a - b);
   const spread = `${sorted[all.length >> 1]} ms [${sorted[0]}–${sorted.at(-1)}]`;
   console.error(`${what}: ${spread}, the first time ${all[0]} ms; load ${os.loadavg()[0].toFixed(1)}`);
@@ -223,7 +224,7 @@ const sections = {
     await report(`${what}, Home with status, alarms and device counts`, () => opening('', [['.verdict', 'shards available'], ['h2', 'Open alarms: '], ['.tile', 'of the fleet']]));
     await report(`${what}, Devices with rows and their number`, () => opening('devices', [rows, ['strong', ' devices']]));
     await report(`${what}, Devices with rows`, () => opening('devices', [rows]));
-    await report(`${what}, Devices sorted by last seen`, () => opening('devices?sort=-last_seen', [rows]));
+    await report(`${what}, Devices sorted by last seen`, () => opening('devices?sort=-last_seen', [['tbody a', '']]));
   },
 };
 

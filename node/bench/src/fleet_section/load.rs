@@ -68,7 +68,10 @@ fn run(
         // A cluster with a backlog may not respond.
         RunningSystem::Holdfast(cluster) if sample.unanswered == 0.0 => {
             check_expiry(cluster, expiry)?;
-            sample.disk_bytes = cluster.stop_and_measure_tables()? as f64 / cluster.file.nodes.len() as f64;
+            // The history of an aged cluster would hide the size of the run's messages.
+            if bench.launcher.args.aged.is_none() {
+                sample.disk_bytes = cluster.stop_and_measure_tables()? as f64 / cluster.file.nodes.len() as f64;
+            }
         }
         _ => {}
     }
