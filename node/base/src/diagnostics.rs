@@ -1,5 +1,7 @@
 //! Collects host and disk diagnostics for the support bundle.
 
+use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::SystemTime;
 
@@ -43,23 +45,21 @@ pub fn disk(dir: &Path) -> Value {
     let disk = nix::sys::statvfs::statvfs(dir).ok();
     let bytes =
         |blocks: fn(&nix::sys::statvfs::Statvfs) -> u64| disk.map(|d| blocks(&d).saturating_mul(d.fragment_size()));
-    let mut remaining = FILES_MAX;
-    let part = |name: &str, remaining: &mut usize| directory_size(&dir.join(name), remaining);
     json!({
         "dir": dir,
         "size_bytes": bytes(nix::sys::statvfs::Statvfs::blocks),
         "free_bytes": bytes(nix::sys::statvfs::Statvfs::blocks_available),
-        "log_bytes": part("log", &mut remaining),
-        "state_bytes": part("state", &mut remaining),
-        "used_bytes": directory_size(dir, &mut FILES_MAX.clone()),
+        "log_bytes": directory_size(&dir.join("log")),
+        "state_bytes": directory_size(&dir.join("state")),
+        "used_bytes": directory_size(dir),
     })
 }
 
 /// Bytes used in a data directory, per store.
 pub fn bytes_per_store(dir: &Path) -> [(&'static str, u64); 3] {
-    let part = |name: &str| directory_size(&dir.join(name), &mut FILES_MAX.clone());
+    let part = |name: &str| directory_size(&dir.join(name));
     let (log, state) = (part("log"), part("state"));
-    let all = directory_size(dir, &mut FILES_MAX.clone());
+    let all = directory_size(dir);
     [
         ("log", log),
         ("state", state),
@@ -67,23 +67,22 @@ pub fn bytes_per_store(dir: &Path) -> [(&'static str, u64); 3] {
     ]
 }
 
-/// Total size of the readable files under `dir`.
-fn directory_size(dir: &Path, remaining: &mut usize) -> u64 {
-    let Ok(entries) = std::fs::read_dir(dir) else { return 0 };
-    let mut bytes = 0;
-    for entry in entries.flatten() {
-        if *remaining == 0 {
-            break;
+/// Total size of the readable files under `dir`. The hard links of a scrub's checkpoint use no further space.
+fn directory_size(dir: &Path) -> u64 {
+    let (mut directories, mut sizes) = (vec![dir.to_owned()], BTreeMap::new());
+    let mut remaining = FILES_MAX;
+    while let Some(dir) = directories.pop() {
+        for entry in std::fs::read_dir(dir).into_iter().flatten().flatten().take(remaining) {
+            remaining -= 1;
+            match entry.metadata() {
+                Ok(found) if found.is_dir() => directories.push(entry.path()),
+                Ok(found) => drop(sizes.insert((found.dev(), found.ino()), found.len())),
+                // The file was removed by a concurrent compaction.
+                Err(_) => {}
+            }
         }
-        *remaining -= 1;
-        bytes += match entry.metadata() {
-            Ok(found) if found.is_dir() => directory_size(&entry.path(), remaining),
-            Ok(found) => found.len(),
-            // The file was removed by a concurrent compaction.
-            Err(_) => 0,
-        };
     }
-    bytes
+    sizes.values().sum()
 }
 
 /// The soft limit on the open files of this process.
@@ -110,6 +109,8 @@ mod tests {
         let dir = tempfile::tempdir().expect("temp dir");
         std::fs::create_dir(dir.path().join("log")).expect("made");
         std::fs::write(dir.path().join("log/a"), [0; 1000]).expect("written");
+        std::fs::hard_link(dir.path().join("log/a"), dir.path().join("link")).expect("linked");
+        assert_eq!(bytes_per_store(dir.path()), [("log", 1000), ("state", 0), ("other", 0)]);
         let disk = disk(dir.path());
         assert_eq!(
             (disk["log_bytes"].as_u64(), disk["state_bytes"].as_u64()),
