@@ -17,6 +17,8 @@ const VERSION_MIN: (u32, u32) = (2, 9);
 /// The first version with `sync_interval`.
 const SYNC_VERSION_MIN: (u32, u32) = (2, 10);
 const START_DEADLINE: Duration = Duration::from_secs(60);
+/// A new NATS cluster sometimes refuses MQTT connections until the deadline.
+const START_ATTEMPTS_MAX: u32 = 3;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub struct NatsCluster {
@@ -37,6 +39,21 @@ impl NatsCluster {
 
     /// Uses nine ports from `base_port`.
     pub fn start(
+        parent: &Path,
+        base_port: u16,
+        syncs_always: bool,
+        interrupt: &Interrupt,
+    ) -> Result<Self, HarnessError> {
+        let mut attempts = 1;
+        loop {
+            match Self::start_once(parent, base_port, syncs_always, interrupt) {
+                Err(HarnessError::Failed(_)) if attempts < START_ATTEMPTS_MAX => attempts += 1,
+                result => return result,
+            }
+        }
+    }
+
+    fn start_once(
         parent: &Path,
         base_port: u16,
         syncs_always: bool,
