@@ -457,7 +457,7 @@ fn descriptors_are_exhausted_and_released() {
     };
     faults.install("x", request).unwrap();
     eventually("descriptors are opened", || nulls() > before);
-    assert!(hits(&faults, "x") > 0);
+    eventually("the hits are counted", || hits(&faults, "x") > 0);
     faults.heal("x");
     eventually("descriptors are closed", || nulls() <= before);
 }
