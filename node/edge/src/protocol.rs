@@ -154,7 +154,7 @@ pub struct EdgeReport {
     pub mirrors_children: bool,
     /// Only those with a fault.
     pub rules: Vec<RuleHealth>,
-    /// Set by upstream, as long as it is a problem.
+    /// Set by upstream from [`actors::level::Level::UNATTENDED_EDGES`] on, as long as it is a problem.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub empty_disk: Option<EmptyDiskStart>,
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use actors::device::DeviceState;
 use actors::edge::{instance_of, EdgeCommand, EdgeContact, InstanceRank};
 use actors::id::DeviceKey;
+use actors::level::Level;
 use cluster::edge_links::LinkSummary;
 use tokio::time::{sleep, timeout};
 
@@ -67,7 +68,8 @@ impl EdgeHub {
         let stored = state
             .edge_identity()
             .and_then(|it| serde_json::from_str(&it.report).ok());
-        let mut is_flagged = flag_empty_disk(&stored.unwrap_or_default(), &mut report, self.cluster.clock().now());
+        let mut is_flagged = self.cluster.level() >= Level::UNATTENDED_EDGES
+            && flag_empty_disk(&stored.unwrap_or_default(), &mut report, self.cluster.clock().now());
         is_flagged |= self.flag_stranded_children(edge, &mut report).await;
         if self.flag_withheld_devices(edge, &mut report).await || is_flagged || is_other_era {
             poll.report = serde_json::json!(report).to_string();
