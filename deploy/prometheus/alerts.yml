@@ -926,8 +926,11 @@ groups:
           runbook: docs/operations.md#holdfastdecodeerrors
 
       - alert: HoldfastModelMismatches
-        expr: sum by (job, tenant, model) (rate(holdfast_model_mismatches_total[15m])) > 0
-        for: 30m
+        # It also fires for devices that send only once an hour or a day.
+        expr: |
+          sum by (job, tenant, model) (increase(holdfast_model_mismatches_total[15m])) > 0
+          and sum by (job, tenant, model) (increase(holdfast_model_mismatches_total[25h] offset 30m)) > 0
+        for: 0s
         labels: { severity: ticket }
         annotations:
           summary: "Messages of tenant {{ $labels.tenant }} keep contradicting {{ $labels.model }}"

@@ -41,7 +41,7 @@ fn retry_with_the_same_message_id_is_stored_once() {
 }
 
 #[test]
-fn a_message_id_that_is_reused_for_another_body_is_counted() {
+fn a_message_id_that_is_reused_for_other_content_is_counted() {
     let cluster = DevCluster::up(1);
     let http = cluster.http(1);
     let mut raw = RawMqttClient::connected(cluster.node(1).mqtt, 5, "reuse");
@@ -66,6 +66,14 @@ fn a_message_id_that_is_reused_for_another_body_is_counted() {
     )
     .expect(200);
     assert_eq!(http.metric("holdfast_message_ids_reused_total"), 3.0);
+    raw.send(&publish_with(
+        "devices/reuse/telemetry/other",
+        1,
+        &[("message-id", "a")],
+        b"1",
+    ));
+    assert_eq!(raw.puback(1), 0);
+    assert_eq!(http.metric("holdfast_message_ids_reused_total"), 4.0);
     assert_eq!(bodies(&cluster, 1, "reuse"), [1, 4]);
 }
 

@@ -1,6 +1,8 @@
 //! Describes the messages that were not stored because of their message ID. The device's state has only the IDs, so the
 //! journal compares their content with the stored messages.
 
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
 use super::{Command, CommandResponse, Event, TelemetryMessage};
 
 /// Maximum number of messages per command that are compared, because each comparison reads a row.
@@ -10,7 +12,7 @@ const COMPARED_MAX: usize = 64;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Duplicate {
     pub seq: u64,
-    body_digest: u64,
+    content_digest: u64,
 }
 
 impl Duplicate {
@@ -31,14 +33,19 @@ impl Duplicate {
         }
     }
 
-    pub fn has_body_of(&self, stored: &TelemetryMessage) -> bool {
-        self.body_digest == xxhash_rust::xxh3::xxh3_64(&stored.body)
+    /// Whether it has the same stream and body.
+    pub fn has_content_of(&self, stored: &TelemetryMessage) -> bool {
+        self.content_digest == content_digest(stored)
     }
 
     fn new(message: &TelemetryMessage, seq: u64) -> Option<Self> {
         (message.message_id.is_some() && seq > 0).then(|| Self {
             seq,
-            body_digest: xxhash_rust::xxh3::xxh3_64(&message.body),
+            content_digest: content_digest(message),
         })
     }
+}
+
+fn content_digest(message: &TelemetryMessage) -> u64 {
+    xxh3_64_with_seed(&message.body, xxh3_64(message.stream.as_bytes()))
 }

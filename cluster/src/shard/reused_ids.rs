@@ -1,4 +1,4 @@
-//! Reports the messages that were not stored because a message with another body had the same ID.
+//! Reports the messages that were not stored because a message with other content had the same ID.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -22,7 +22,7 @@ impl ReusedIdReporter {
     pub fn check(&self, shared: &GroupShared, device: &DeviceKey, duplicates: &[Duplicate]) {
         for duplicate in duplicates {
             match reads::retained_row(shared, device, duplicate.seq) {
-                Ok(Some(row)) if !duplicate.has_body_of(&row.telemetry) => self.report(device, row.seq),
+                Ok(Some(row)) if !duplicate.has_content_of(&row.telemetry) => self.report(device, row.seq),
                 Ok(_) => {}
                 Err(error) => tracing::error!(%device, %error, "failed to read the original of a duplicate message"),
             }
@@ -36,7 +36,7 @@ impl ReusedIdReporter {
             tracing::warn!(
                 %device,
                 seq,
-                "discarded a message because an earlier one with another body has the same message id; the device \
+                "discarded a message because an earlier one with other content has the same message id; the device \
                  must not reuse ids, also after a restart"
             );
         }

@@ -19,7 +19,7 @@ metrics_table! {
     INGEST_MESSAGES Counter "holdfast_ingest_messages_total" ["outcome"] "messages"
         "Telemetry messages received, by outcome: acknowledged, repeated, refused, overloaded, not_leader or unknown.";
     MESSAGE_IDS_REUSED Counter "holdfast_message_ids_reused_total" [] "messages"
-        "Telemetry messages that were not stored because a retained message with another body has the same id.";
+        "Telemetry messages that were not stored because a retained message with another body or stream has the same id.";
     STAGE_SECONDS Histogram "holdfast_stage_seconds" ["stage"] "seconds"
         "Write latency by stage: admission, route, decide, replicate, fsync, apply.";
     RAFT_LEADER Gauge "holdfast_raft_leader" ["shard"] "1"
