@@ -241,6 +241,31 @@ def limits(cloud: Stamp, edge: Stamp) -> None:
     assert [it["body"] for it in site.stored("pump")][len(streams) :] == ["kept"]
 
 
+def drops_on_two_disks(cloud: Stamp, edge: Stamp) -> None:
+    """The totals of an edge start again with a new disk."""
+    cloud.create()
+    site = Site(cloud, edge, buffer_bytes="256KiB")
+    site.add("pump")
+
+    def drop(batches: int) -> int:
+        eventually("the device is mirrored", lambda: site.has("pump"))
+        site.unplug()
+        for _ in range(batches):
+            assert site.store("pump", ["x" * 1000] * 4, "debug") < 300
+        site.plug()
+        return int(site.local()["dropped"])
+
+    counter, first = "holdfast_edge_dropped_messages_total", drop(100)
+    eventually("the drops are counted", lambda: cloud.metric(counter) == first)
+    edge.down()
+    shutil.rmtree(edge.directory / "node-1" / "data")
+    edge.up()
+    eventually("the new disk is reported", lambda: cloud.metric("holdfast_edge_problems"))
+    second = drop(80)
+    assert 0 < second < first
+    eventually("the new drops are added", lambda: cloud.metric(counter) == first + second)
+
+
 def enrollment(cloud: Stamp, edge: Stamp) -> None:
     cloud.create()
     site = Site(cloud, edge)
@@ -360,4 +385,4 @@ def unset_clock(cloud: Stamp, edge: Stamp) -> None:
 
 
 if __name__ == "__main__":
-    run_scenario([outage, rules, jobs, limits, enrollment, lost_state, unset_clock], sys.argv[1:])
+    run_scenario([outage, rules, jobs, limits, drops_on_two_disks, enrollment, lost_state, unset_clock], sys.argv[1:])

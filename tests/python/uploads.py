@@ -78,7 +78,9 @@ def erasure(cluster: Stamp, _: Stamp) -> None:
     for upload in [*kept, file]:
         assert {upload.put(SECRET if upload is file else b"kept", query) for query in ("", block)} == {201}
     result = {"correlationId": file.grant["correlationId"], "isSuccess": True}
-    cluster.request("POST", "/devices/car-7/files/notifications", result)
+    for _attempt in range(2):
+        cluster.request("POST", "/devices/car-7/files/notifications", result)
+    assert cluster.metric("holdfast_message_ids_reused_total") == 0, "a repeated notification has the same content"
     create = ("erase", "create", "--device", "car-7")
     assert tier(cluster.result(*create, "--dry-run"))["records"] == 2
     assert tier(cluster.result(*create, "--where", "stream = 'file-upload'", "--dry-run"))["records"] == 0

@@ -99,6 +99,7 @@ def kills_and_restore(cluster: Stamp, restored: Stamp) -> None:
     restored.run("backup", "restore", "--from", location, "--shards", "8", *options)
     restored.up()
     assert total(restored) == counted
+    assert [False] in sql(restored, "SELECT complete FROM usage_1mo"), "the month contains the gap of the restore"
     for n in range(8):
         api(restored, "DELETE", f"devices/d{n}")
     assert total(restored) == counted | {"stored_bytes": 0, "registered_devices": 0}

@@ -77,6 +77,7 @@ mod fault_unhealthy;
 mod fault_unreachable;
 mod identities;
 mod logins;
+mod loss_reports;
 mod metering;
 mod operator_archive;
 mod operator_artifacts;

@@ -57,6 +57,11 @@ fn only_low_priority_is_dropped_at_any_limit() {
 }
 
 #[test]
+fn drops_are_counted_after_the_disk_is_replaced() {
+    run("drops_on_two_disks");
+}
+
+#[test]
 fn a_token_works_once_and_a_revoked_edge_keeps_its_buffer() {
     run("enrollment");
 }
