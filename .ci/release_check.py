@@ -68,7 +68,7 @@ class ReleaseCheck:
 
     def suite(self) -> bool:
         # The long matrices saturate the CPUs, so fewer jobs run at once than in `make test`.
-        return self.run_tests("suite", "--skip", CLAIMS_TEST, "--lanes", "2")
+        return self.run_tests("suite", "--skip", CLAIMS_TEST, "--lanes", "4")
 
     def simulation(self) -> bool:
         def steps() -> Iterator[Step]:
