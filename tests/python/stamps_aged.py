@@ -204,6 +204,7 @@ def runbook(eu: Stamp, us: Stamp) -> None:
         rows = total_of("holdfast_log_bytes_total", eu) / len(eu.file()["nodes"])
         print(f"transferred {transferred / 1e6:.1f} MB; rows: {rows / 1e6:.1f} of {whole / 1e6:.0f} MB", flush=True)
         assert 0 < rows < whole / 10
+        assert transferred < whole / 10
         switch_over(us, eu, fleet)
         await_standby(us)
         eu.run("tenant", "replicate", "default", "--verify")
