@@ -177,6 +177,8 @@ def runbook(eu: Stamp, us: Stamp) -> None:
         stamp.timeout_secs = COPY_TIMEOUT_SECS
         stamp.up("--nodes=3", "--shards=8", f"--base-port={stamp.port}")
     timed("aging", lambda: eu.run("cluster", "age", f"{AGED_MB}MB"))
+    # An old cluster has compacted its history long ago. A compaction during the runbook would cross the link with it.
+    timed("archiving", lambda: [eu.run("archive", command) for command in ("flush", "compact")])
     share_root_keys(eu, us)
     for stamp in (eu, us):
         delay_links_to(stamp)
@@ -200,7 +202,7 @@ def runbook(eu: Stamp, us: Stamp) -> None:
         eu.up()
         timed("failback", lambda: await_standby(eu))
         transferred = fetched_bytes(eu) + fetched_bytes(us) - before
-        # Every fetched row passes through the log. The link also carries the files that the archive has just compacted.
+        # Every fetched row passes through the log. The link also carries the archive's new files.
         rows = total_of("holdfast_log_bytes_total", eu) / len(eu.file()["nodes"])
         print(f"transferred {transferred / 1e6:.1f} MB; rows: {rows / 1e6:.1f} of {whole / 1e6:.0f} MB", flush=True)
         assert 0 < rows < whole / 10
