@@ -22,8 +22,8 @@ UNITS = {
     "msg": ("", 1.0),
     "ratio": ("", 1.0),
 }
-# Notes that qualify a result are published with it.
-QUALIFYING_NOTE = re.compile(r"overloaded| failed[: ]|lower bound|did not keep up")
+# Notes that qualify a result are published with it. Every search for a maximum has a rate that failed.
+QUALIFYING_NOTE = re.compile(r"overloaded|(?<!rate that) failed[: ]|lower bound|did not keep up")
 
 
 class MissingFigure(Exception):

@@ -33,6 +33,10 @@ class FigureTablesTest(unittest.TestCase):
         self.assertIn("| Holdfast | 4 ms (only 2 of 3 repetitions) |", table(definition, measured))
         self.assertEqual(qualifying_notes(measured), ["load: NATS 1/1 failed: timeout"])
 
+    def test_the_end_of_a_search_does_not_qualify_its_result(self) -> None:
+        notes = ["maximum: the lowest rate that failed was 5000 msg/s", "maximum failed at 9000 msg/s: timeout"]
+        self.assertEqual(qualifying_notes([{"measures": [], "notes": notes}]), notes[1:])
+
     def test_the_page_has_a_region_for_each_measurement(self) -> None:
         page = (ROOT / "docs/reference/measurements.md").read_text()
         for name in ["environment", *tomllib.loads((ROOT / ".ci/figures.toml").read_text())]:
