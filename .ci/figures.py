@@ -13,11 +13,12 @@ import tempfile
 import tomllib
 from collections.abc import Mapping
 from pathlib import Path
-from typing import IO, Any
+from typing import Any
 
 from building import available_cpus
 from candidate import prepare
 from checkpoints import ROOT
+from commands import run_to_end
 from figure_tables import MissingFigure, Report, cell, qualifying_notes, replace_region, table
 
 REPETITIONS = 3
@@ -57,19 +58,6 @@ def describe_environment(binary: Path) -> str:
     return f"- Machine: {available_cpus()} CPUs ({processor}), {memory_kib / 2**20:.0f} GiB of memory.\n- {software}."
 
 
-def run(command: str, output: IO[bytes]) -> None:
-    """Unlike `subprocess.run`, does not kill an interrupted command, which must stop its nodes."""
-    with subprocess.Popen(["bash", "-euc", command], stdin=subprocess.DEVNULL, stdout=output, cwd=ROOT) as process:
-        try:
-            process.wait()
-        except KeyboardInterrupt:
-            process.terminate()
-            process.wait()
-            raise
-    if process.returncode != 0:
-        raise subprocess.CalledProcessError(process.returncode, command)
-
-
 def measure(command: str, results: Path) -> list[Report]:
     """Runs the repetitions that have no result for this command yet, and returns all of them."""
     stored = json.loads(results.read_text()) if results.exists() else {}
@@ -78,7 +66,8 @@ def measure(command: str, results: Path) -> list[Report]:
         print(f"== {results.stem} {len(reports) + 1}/{REPETITIONS}", flush=True)
         options = " --repetitions 1 --output json" if command.startswith("holdfast bench") else ""
         with tempfile.TemporaryFile() as output:
-            run(command + options, output)
+            if code := run_to_end(["bash", "-euc", command + options], stdout=output):
+                raise subprocess.CalledProcessError(code, command)
             output.seek(0)
             reports.append(json.load(output))
         unfinished = results.with_suffix(".new")

@@ -17,6 +17,7 @@ from pathlib import Path
 
 from candidate import Candidate, prepare
 from checkpoints import ROOT, Checkpoints
+from commands import run_to_end
 
 CLAIMS_TEST = "tests::chaos_claims::every_drill_fails_on_a_cluster_without_its_property"
 RELEASED_DATA_TEST = "tests::stored_data"
@@ -110,7 +111,7 @@ class ReleaseCheck:
 
     def run_tests(self, stage: str, *options: str) -> bool:
         command = self.tests(*options, "--checkpoints", str(self.results / stage))
-        return subprocess.run(command, check=False).returncode == 0
+        return run_to_end(command) == 0
 
     def run_steps(self, stage: str, steps: list[Step]) -> bool:
         checkpoints = Checkpoints(self.results / stage)
@@ -120,11 +121,8 @@ class ReleaseCheck:
             began = time.monotonic()
             # A file instead of a pipe, which a leaked process would keep open.
             with tempfile.TemporaryFile("w+", errors="replace") as output:
-                ended = subprocess.run(
-                    step.command, stdin=subprocess.DEVNULL, stdout=output, stderr=subprocess.STDOUT, check=False
-                )
+                is_good = run_to_end(step.command, stdout=output, stderr=subprocess.STDOUT) == 0
                 output.seek(0)
-                is_good = ended.returncode == 0
                 checkpoints.record(step.name, is_good, f"$ {shlex.join(step.command)}\n{output.read()}")
             print(f"{'ok' if is_good else 'FAILED':>6} {time.monotonic() - began:6.1f} s  {step.name}", flush=True)
         return all(checkpoints.has_passed(step.name) for step in steps)
