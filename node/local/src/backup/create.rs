@@ -20,7 +20,8 @@ use crate::access::{client, ClusterAccess};
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const STALL_TIMEOUT_MIN: Duration = Duration::from_secs(300);
 /// The nodes read the request, publish their progress and verify it, each only once or twice per backup interval.
-const STALL_INTERVALS: f64 = 3.0;
+/// They report a stalled shard after more than three intervals.
+const STALL_INTERVALS: f64 = 4.0;
 
 pub struct CreatedBackup {
     pub location: String,
@@ -153,6 +154,6 @@ mod tests {
     #[test]
     fn a_long_backup_interval_is_not_a_stall() {
         assert_eq!(stall_timeout(10.0).as_secs(), 300);
-        assert_eq!(stall_timeout(600.0).as_secs(), 1_800);
+        assert_eq!(stall_timeout(600.0).as_secs(), 2_400);
     }
 }
