@@ -58,8 +58,8 @@ function ImportDialog({ close, done }: { close: () => void; done: () => void }) 
     try {
       const parsed = await readDeviceFile(chosen, { column_types: formValue(data, 'types'), ignore_unknown_columns: data.has('ignore') }, signal);
       setFile(parsed);
-      const warnings = [...parsed.warnings, ...(await mixedTypeWarnings(parsed.columns))];
-      setFile((current) => (current === parsed ? { ...parsed, warnings } : current));
+      // Not awaited, because the end of this read would clear the error of a later one.
+      void mixedTypeWarnings(parsed.columns).then((mixed) => setFile((current) => (current === parsed ? { ...parsed, warnings: [...parsed.warnings, ...mixed] } : current)));
     } catch (error) {
       // A later read has replaced this one.
       if (!signal.aborted) throw error;
