@@ -123,6 +123,10 @@ def large_keys(cluster: Stamp, _: Stamp) -> None:
             assert not has_notice(query.replace("KEY", "cell")), query
         for key in ("device", "iccid IS NULL", "time_bucket('1 hour', to_timestamp(iccid / 1e10))"):
             assert not has_notice(f"SELECT {key}, max(iccid) FROM telemetry GROUP BY 1"), key
+        # A plan lists first the input that a join holds in memory.
+        join = "SELECT count(*) FROM (SELECT DISTINCT device FROM telemetry) d JOIN telemetry ON cell::text = d.device"
+        plan = str(api(cluster, "POST", "sql", {"query": f"EXPLAIN {join}"})["rows"]).partition("HashJoinExec")[2]
+        assert plan.index("AggregateExec") < plan.index("observe_keys"), plan
         api(cluster, "POST", "archive/flush")
     cluster.run("archive", "column", "retype", "iccid", "text")
     agree(cluster, "SELECT count(DISTINCT iccid), count(DISTINCT cell) FROM telemetry", [[3, 3]])

@@ -8,15 +8,21 @@ use std::sync::{Arc, OnceLock};
 use datafusion::arrow::array::{AsArray as _, BooleanArray};
 use datafusion::arrow::buffer::BooleanBuffer;
 use datafusion::arrow::datatypes::{DataType, Float64Type};
-use datafusion::common::tree_node::Transformed;
+use datafusion::common::config::ConfigOptions;
+use datafusion::common::tree_node::{Transformed, TreeNode as _};
 use datafusion::common::{DFSchema, Result};
 use datafusion::logical_expr::{Expr, Filter, LogicalPlan};
+use datafusion::physical_expr::ScalarFunctionExpr;
+use datafusion::physical_optimizer::PhysicalOptimizerRule;
+use datafusion::physical_plan::filter::FilterExec;
+use datafusion::physical_plan::ExecutionPlan;
 
 use super::function;
 use super::types::Typed;
 
 /// 2^53 + 1 is rounded to this double.
 const AMBIGUOUS_MIN: f64 = (1_u64 << 53) as f64;
+const FUNCTION_NAME: &str = "observe_keys";
 
 /// Observes the keys of a running query.
 #[derive(Clone, Default)]
@@ -82,7 +88,7 @@ impl InexactKeys {
 
     fn condition(&self, doubles: Vec<Typed>) -> Expr {
         let first = self.first.clone();
-        let condition = function::apply("observe_keys", doubles, DataType::Boolean, move |columns| {
+        let condition = function::apply(FUNCTION_NAME, doubles, DataType::Boolean, move |columns| {
             let mut values = columns.iter().flat_map(|it| it.as_primitive::<Float64Type>()).flatten();
             if let Some(value) = values.find(|value| value.is_finite() && value.abs() >= AMBIGUOUS_MIN) {
                 first.get_or_init(|| value);
@@ -91,6 +97,34 @@ impl InexactKeys {
             Ok(Arc::new(BooleanArray::new(all, None)))
         });
         condition.expr
+    }
+}
+
+/// Tells the planner that the observing filters keep all rows. Otherwise, a join could hold its larger input in memory.
+#[derive(Debug)]
+pub struct KeepRowEstimates;
+
+impl PhysicalOptimizerRule for KeepRowEstimates {
+    fn name(&self) -> &str {
+        "keep_row_estimates"
+    }
+
+    fn optimize(&self, plan: Arc<dyn ExecutionPlan>, _: &ConfigOptions) -> Result<Arc<dyn ExecutionPlan>> {
+        let is_observer = |filter: &&FilterExec| {
+            let call = filter.predicate().downcast_ref::<ScalarFunctionExpr>();
+            call.is_some_and(|call| call.name() == FUNCTION_NAME)
+        };
+        let estimated = plan.transform_up(|node| match node.downcast_ref::<FilterExec>().filter(is_observer) {
+            Some(filter) => Ok(Transformed::yes(
+                Arc::new(filter.clone().with_default_selectivity(100)?) as _,
+            )),
+            None => Ok(Transformed::no(node)),
+        });
+        Ok(estimated?.data)
+    }
+
+    fn schema_check(&self) -> bool {
+        true
     }
 }
 

@@ -18,6 +18,7 @@ use datafusion::optimizer::{Optimizer, OptimizerRule as _};
 use datafusion::physical_optimizer::optimizer::PhysicalOptimizer;
 
 use super::guards::protect_merged_conditions;
+use super::inexact_keys::KeepRowEstimates;
 use crate::tables::mark_newest_scans;
 
 const REMOVED_PHYSICAL_RULES: [&str; 4] = [
@@ -53,6 +54,7 @@ pub fn with_optimizer_rules(builder: SessionStateBuilder) -> SessionStateBuilder
         *rule = Arc::new(filter_pushdown::WhereNamesAreUnique(rule.clone()));
     }
     physical.insert(0, Arc::new(barriers::InsertBarriers));
+    physical.insert(0, Arc::new(KeepRowEstimates));
     builder
         .with_optimizer_rules(logical)
         .with_physical_optimizer_rules(physical)
