@@ -35,6 +35,8 @@ class Results:
             if (stored.command, stored.software) == (command, software):
                 is_usable = stored.machine == machine or stored.is_complete()
                 return stored if is_usable else Results(file, command, machine, software, failures=stored.failures)
+            violations = [code for code in stored.failures if code == VIOLATION]
+            return Results(file, command, machine, software, failures=violations)
         return Results(file, command, machine, software)
 
     def is_complete(self) -> bool:

@@ -4,7 +4,7 @@ import tempfile
 import unittest
 from pathlib import Path
 
-from figure_results import REPETITIONS, Results, machine_labels
+from figure_results import REPETITIONS, VIOLATION, Results, machine_labels
 
 
 class ResultsTest(unittest.TestCase):
@@ -36,6 +36,11 @@ class ResultsTest(unittest.TestCase):
         Results.resume(file, "bench", "slow", "0.4.0").add_failure(75)
         for machine in ("slow", "fast"):
             self.assertEqual(Results.resume(file, "bench", machine, "0.4.0").failures, [75])
+
+    def test_a_violation_is_kept_for_another_command(self) -> None:
+        file = self.stored(1)
+        Results.resume(file, "bench", "slow", "0.4.0").add_failure(VIOLATION)
+        self.assertEqual(Results.resume(file, "bench --rate 1", "slow", "0.4.0").failures, [VIOLATION])
 
     def test_machines_have_labels_only_if_there_are_several(self) -> None:
         slow, fast = (Results(Path(), "bench", machine, "0.4.0") for machine in ("slow", "fast"))

@@ -23,7 +23,7 @@ UNITS = {
     "ratio": ("", 1.0),
 }
 # Notes that qualify a result are published with it. Every search for a maximum has a rate that failed.
-QUALIFYING_NOTE = re.compile(r"overloaded|(?<!rate that) failed[: ]|lower bound|did not keep up")
+QUALIFYING_NOTE = re.compile(r"overloaded|(?<!rate that) failed[: ]|lower bound|did not keep up|caches are full")
 
 
 class MissingFigure(Exception):
@@ -55,7 +55,9 @@ def cell(metric: str, reports: Sequence[Report], with_range: bool = True) -> str
         unit, factor = "MB", 1e-6
     values = sorted(measure["median"] * factor for measure in found)
     text = f"{number(statistics.median(values))} {unit}".strip()
-    low, high = number(values[0]), number(values[-1])
+    # A repetition can contain several runs.
+    low = number(min(measure.get("min", measure["median"]) for measure in found) * factor)
+    high = number(max(measure.get("max", measure["median"]) for measure in found) * factor)
     if with_range and low != high:
         text += f" [{low} to {high}]" if values[0] < 0 else f" [{low}–{high}]"
     if len(found) < len(reports):

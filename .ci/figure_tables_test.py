@@ -20,6 +20,10 @@ class FigureTablesTest(unittest.TestCase):
         self.assertEqual(cell("load: p99", reports(90, 10, 20)), "20 ms [10–90]")
         self.assertEqual(cell("load: p99", reports(5e8, 5e8, 5e8, unit="bytes per node")), "500 MB")
 
+    def test_the_range_includes_the_runs_within_a_repetition(self) -> None:
+        report: Report = {"measures": [{"name": "gap", "unit": "ms", "median": 5, "min": 1, "max": 9}]}
+        self.assertEqual(cell("gap", [report]), "5 ms [1–9]")
+
     def test_a_peer_is_not_taken_for_holdfast(self) -> None:
         peer = reports(1, 1, 1, who="mosquitto")
         self.assertEqual(cell("load: p99, Mosquitto", peer), "1 ms")
