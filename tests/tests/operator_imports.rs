@@ -92,6 +92,11 @@ fn an_import_warns_of_a_tag_that_other_devices_have_with_another_type() {
 }
 
 #[test]
+fn a_condition_warns_of_the_devices_whose_tag_has_another_type() {
+    holdfast_tests::scenarios::run_script("HOLDFAST_PYTHON", "conditions.py", "mixed_types");
+}
+
+#[test]
 fn a_page_of_devices_takes_one_request_per_node() {
     let cluster = DevCluster::up(3);
     let http = cluster.http(1);

@@ -10,10 +10,12 @@ mod rejected;
 pub mod series;
 mod target;
 mod trace;
+mod undecided;
 mod watch;
 
 pub(super) use keys::DeviceKeySlot;
 pub use target::ClusterTarget;
+pub use undecided::warn_of_undecided_devices;
 pub use watch::format_event;
 
 use std::path::PathBuf;

@@ -10,7 +10,7 @@ use node_api::query::{
 };
 use serde_json::Value;
 
-use super::{client, display_value, ClusterTarget};
+use super::{client, display_value, warn_of_undecided_devices, ClusterTarget};
 use crate::csv;
 use crate::failure::CliError;
 use crate::output::{self, Format};
@@ -55,6 +55,14 @@ pub struct DeviceListArgs {
 
 impl DeviceListArgs {
     pub async fn run(self, format: Format) -> Result<(), CliError> {
+        self.clone().print(format).await?;
+        if self.cursor.is_none() {
+            warn_of_undecided_devices(&client(&self.target)?, self.condition.as_deref()).await;
+        }
+        Ok(())
+    }
+
+    async fn print(self, format: Format) -> Result<(), CliError> {
         if self.count {
             return self.print_count(format).await;
         }

@@ -10,7 +10,7 @@ use serde::Serialize;
 use serde_json::{Map, Value};
 
 use super::{display, document, ids, watch};
-use crate::device::{client, json_object, ClusterTarget};
+use crate::device::{client, json_object, warn_of_undecided_devices, ClusterTarget};
 use crate::failure::{CliError, Exit};
 use crate::output::OutputMode;
 use crate::value_parsers;
@@ -176,6 +176,7 @@ impl JobRunArgs {
     pub async fn run(self, output: OutputMode) -> Result<u8, CliError> {
         let job = self.job()?;
         let client = client(&self.target)?.with_deadline(DEADLINE).forced(self.force);
+        warn_of_undecided_devices(&client, job.get("where").and_then(Value::as_str)).await;
         if self.dry_run {
             // The node reads every device that the job targets.
             let client = client.with_deadline(std::time::Duration::from_secs(65));

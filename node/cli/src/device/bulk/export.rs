@@ -8,7 +8,7 @@ use node_api::device_imports::{is_module_id, DeviceRecord, ExportOmissions};
 use node_device_files::csv_output::{self, CsvExportError};
 
 use super::{is_transient, pause_after, ATTEMPTS_MAX, REQUEST_DEADLINE};
-use crate::device::{client, ClusterTarget};
+use crate::device::{client, warn_of_undecided_devices, ClusterTarget};
 use crate::failure::{CliError, Exit};
 use crate::output::{self, Format, ProgressLine};
 use crate::value_parsers;
@@ -85,6 +85,7 @@ impl DeviceExportArgs {
 
     async fn write_json_lines(&self, out: impl Write) -> Result<ExportSummary, CliError> {
         let client = client(&self.target)?.with_deadline(REQUEST_DEADLINE);
+        warn_of_undecided_devices(&client, self.condition.as_deref()).await;
         let (mut out, mut progress) = (BufWriter::new(out), ProgressLine::new());
         let (mut cursor, mut summary, mut attempt) = (None, ExportSummary::default(), 1);
         loop {
