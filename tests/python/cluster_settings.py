@@ -52,6 +52,7 @@ def disagreement(cluster: Stamp, _: Stamp) -> None:
     for node, count in ((1, 2), (2, 2), (3, 1000)):
         append(config(cluster, node), f"[retention]\ntelemetry_count = {count}")
     cluster.run("cluster", "reload")
+    assert "to 2. Data beyond it is deleted" in cluster.last_stderr, cluster.last_stderr
     await_status(cluster, f"{COUNT} differs between nodes: 1000 on node 3; 2 on node 1, node 2")
     publish(cluster, 4)
     cluster.run("cluster", "stop", "3")
@@ -81,6 +82,16 @@ def disagreement(cluster: Stamp, _: Stamp) -> None:
     assert change(cluster, {COUNT: None}).status == 200
     cluster.run("cluster", "invite")
     assert "telemetry_count = 1000" in next(cluster.directory.glob("*4/node.toml")).read_text()
+
+
+def lost_variable(cluster: Stamp, _: Stamp) -> None:
+    cluster.environment["HOLDFAST_BACKUP_URL"] = f"file://{cluster.directory.parent}/backups"
+    cluster.create(shards=1)
+    for number, warnings in enumerate((0, 1)):
+        copy = shutil.copy(cluster.binary, cluster.directory.parent / f"holdfast-{number}")
+        cluster.run("cluster", "upgrade", "--force", "--binary", str(copy))
+        assert cluster.last_stderr.count("runs with HOLDFAST_BACKUP_URL") == warnings, cluster.last_stderr
+        cluster.environment.pop("HOLDFAST_BACKUP_URL", None)
 
 
 def tenants(cluster: Stamp, former: Stamp) -> None:
@@ -163,4 +174,4 @@ def restore(cluster: Stamp, restored: Stamp) -> None:
 
 
 if __name__ == "__main__":
-    run_scenario([disagreement, tenants, restore], sys.argv[1:])
+    run_scenario([disagreement, lost_variable, tenants, restore], sys.argv[1:])

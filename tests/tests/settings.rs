@@ -8,6 +8,11 @@ fn the_longest_retention_applies_until_a_confirmed_change() {
 }
 
 #[test]
+fn an_upgrade_warns_of_a_variable_that_the_node_loses() {
+    run_script("HOLDFAST_PYTHON", "cluster_settings.py", "lost_variable");
+}
+
+#[test]
 fn a_tenant_has_its_own_retention_and_no_access_to_others() {
     run_script("HOLDFAST_PYTHON", "cluster_settings.py", "tenants");
 }

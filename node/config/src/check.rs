@@ -25,6 +25,7 @@ pub fn validate(reader: &mut ConfigReader<'_>, config: &NodeConfig, allow_unsafe
         reader.reject("cluster", "secret", security::EXAMPLE_SECRET_ERROR);
     }
     shared_keys(reader, config);
+    retention_in_minutes(reader, config);
     peer_tls(reader, config);
     store_endpoint(reader, config, "backup", &config.backup.store);
     store_endpoint(reader, config, "archive", &config.archive.store);
@@ -36,6 +37,15 @@ pub fn validate(reader: &mut ConfigReader<'_>, config: &NodeConfig, allow_unsafe
             config.limits.packet_ids_max, config.limits.receive_maximum
         );
         reader.reject("limits", "packet_ids_max", reason);
+    }
+}
+
+/// `12m` is easily meant as twelve months, and a file's value applies without a preview.
+fn retention_in_minutes(reader: &mut ConfigReader<'_>, config: &NodeConfig) {
+    let seconds = config.retention.telemetry_age.as_secs();
+    if let (minutes @ 1..60, 0) = (seconds / 60, seconds % 60) {
+        let reason = format!("deletes telemetry after {minutes} min; m means minutes, so write a month as \"30d\"");
+        reader.warn("retention", "telemetry_age", reason);
     }
 }
 

@@ -218,6 +218,9 @@ impl Control {
 fn log_reload(reloaded: &ReloadResult) {
     for ConfigChange { key, from, to, .. } in &reloaded.changed {
         info!(key, from, to, "configuration changed");
+        if crate::keys::shortens_retention(key, from, to) {
+            warn!(key, from, to, "retention is shorter; data beyond it is deleted");
+        }
     }
     for ConfigChange { key, from, to, .. } in &reloaded.restart {
         warn!(

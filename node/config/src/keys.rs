@@ -240,6 +240,13 @@ pub fn find(key: &str) -> Option<&'static KeyDeclaration> {
     all().find(|key| key.parts() == (section, name))
 }
 
+/// Whether `key` limits what the cluster keeps, and the change lowers it.
+pub fn shortens_retention(key: &str, from: &str, to: &str) -> bool {
+    let key = find(key).filter(|key| key.rule == DisagreementRule::Longest);
+    let magnitudes = key.and_then(|key| key.value_type.magnitude(from).zip(key.value_type.magnitude(to)));
+    magnitudes.is_some_and(|(from, to)| to < from)
+}
+
 /// Like [`find`], for a name that a person typed. The error says why `key` is no setting of the cluster.
 pub fn find_shared(key: &str) -> Result<&'static KeyDeclaration, String> {
     let key = key.trim().to_ascii_lowercase();

@@ -721,6 +721,14 @@ fn problem_list_is_truncated() {
 }
 
 #[test]
+fn a_retention_in_minutes_produces_a_warning() {
+    for (age, warnings) in [("1m", 1), ("36m", 1), ("5s", 0), ("1h", 0), ("30d", 0)] {
+        let config = settings_of(SMALL, &[("HOLDFAST_RETENTION_TELEMETRY_AGE", age)]);
+        assert_eq!(config.warnings.len(), warnings, "{age}");
+    }
+}
+
+#[test]
 fn unknown_variables_produce_warnings() {
     let config = settings_of(
         SMALL,

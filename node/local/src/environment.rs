@@ -83,6 +83,15 @@ pub fn ignored_by_temporary_cluster() -> Vec<String> {
     names.filter(|name| describes_deployment(name)).collect()
 }
 
+/// The variables that describe the deployment of the running node `pid`, and that this process lacks.
+pub fn lost_by_restart(pid: u32) -> Vec<String> {
+    let variables = std::fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
+    let variables = String::from_utf8_lossy(&variables);
+    let names = variables.split('\0').filter_map(|it| Some(it.split_once('=')?.0));
+    let lost = names.filter(|name| describes_deployment(name) && std::env::var_os(name).is_none());
+    lost.map(str::to_owned).collect()
+}
+
 /// All variables of this process that a node reads, and the one through which it reports to systemd.
 pub fn ignored_by_scratch_node() -> Vec<OsString> {
     let names = std::env::vars_os().map(|(name, _)| name);

@@ -16,7 +16,7 @@ use node_command::progress::ProgressLine;
 use crate::access::{self, ClusterAccess};
 use crate::directory::{ClusterDirectory, NodeEntry};
 use crate::survey::ClusterSurvey;
-use crate::{drain, process, stop, stop_check, up};
+use crate::{drain, environment, process, stop, stop_check, up};
 
 /// Time allowed for the cluster to become healthy before the next node is stopped.
 const HEALTHY_DEADLINE: Duration = Duration::from_secs(120);
@@ -52,6 +52,14 @@ pub async fn upgrade_nodes(
         if current_exe.is_ok_and(|current_exe| (current_exe.dev(), current_exe.ino()) == (version.dev(), version.ino()))
         {
             continue;
+        }
+        for name in environment::lost_by_restart(running.pid) {
+            progress.note(&format!(
+                "warning: node {} runs with {name}, which is not set here, so it restarts without it; set the \
+                 variable and restart the node, or move the setting to {}",
+                node.id,
+                node.config.display()
+            ));
         }
         if !force {
             wait_until_healthy(target, &mut progress).await?;

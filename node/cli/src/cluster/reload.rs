@@ -1,9 +1,10 @@
 //! `cluster reload`: makes every node reload its configuration, as on SIGHUP, and prints the result of each.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use node_api::client::{ApiClient, ClientError};
 use node_api::node::{ClusterReloadView, ConfigChangeView, NodeReloadView, ReloadOutcome, ReloadView};
+use node_config::keys::shortens_retention;
 use node_local::direct;
 use node_local::up::finish_token_rotation;
 use serde_json::json;
@@ -68,6 +69,7 @@ pub async fn reload(reach: NodeSelection, output: OutputMode) -> Result<(), CliE
     if reach.target.url.is_none() {
         finish_token_rotation(&reach.target.dir).await?;
     }
+    warn_of_shorter_retention(responses.iter().filter_map(|(_, result)| result.as_ref().ok()));
     let is_complete = skipped.is_empty() && responses.iter().all(|(_, result)| result.is_ok());
     let columns = ["node", "changed", "needs a restart"];
     nodes::report_with(responses, output, &columns, cells, |mut items| {
@@ -109,6 +111,17 @@ fn report_failure(reach: &NodeSelection, error: CliError, output: OutputMode) ->
         output::json(&json!({ "nodes": Vec::from_iter(items), "complete": false, "skipped": [] }));
     }
     Err(error)
+}
+
+fn warn_of_shorter_retention<'a>(views: impl Iterator<Item = &'a ReloadView>) {
+    let changes = views.flat_map(|view| view.changed.iter().chain(&view.needs_restart));
+    let shortened = changes.filter(|it| shortens_retention(&it.key, &it.from, &it.to));
+    for (key, from, to) in BTreeSet::from_iter(shortened.map(|it| (&it.key, &it.from, &it.to))) {
+        output::warn(&format!(
+            "warning: {key} falls from {from} to {to}. Data beyond it is deleted as soon as all nodes use it; to stop \
+             that, run `holdfast settings set {key} {from}`"
+        ));
+    }
 }
 
 fn cells(view: &ReloadView) -> Vec<String> {
