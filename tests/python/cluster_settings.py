@@ -86,12 +86,17 @@ def disagreement(cluster: Stamp, _: Stamp) -> None:
 
 def lost_variable(cluster: Stamp, _: Stamp) -> None:
     cluster.environment["HOLDFAST_BACKUP_URL"] = f"file://{cluster.directory.parent}/backups"
+    cluster.environment["HOLDFAST_RETENTION_TELEMETRY_AGE"] = "365d"
     cluster.create(shards=1)
     for number, warnings in enumerate((0, 1)):
         copy = shutil.copy(cluster.binary, cluster.directory.parent / f"holdfast-{number}")
         cluster.run("cluster", "upgrade", "--force", "--binary", str(copy))
         assert cluster.last_stderr.count("runs with HOLDFAST_BACKUP_URL") == warnings, cluster.last_stderr
         cluster.environment.pop("HOLDFAST_BACKUP_URL", None)
+    del cluster.environment["HOLDFAST_RETENTION_TELEMETRY_AGE"]
+    assert 'would fall from "365d" to "30d"' in cluster.run("cluster", "upgrade", code=65)
+    cluster.run("cluster", "upgrade", "--force")
+    assert "runs with HOLDFAST_RETENTION_TELEMETRY_AGE" in cluster.last_stderr, cluster.last_stderr
 
 
 def tenants(cluster: Stamp, former: Stamp) -> None:

@@ -18,6 +18,8 @@ def mixed_types(cluster: Stamp, _: Stamp) -> None:
         for condition in ("CAST(tags.plant AS text) = '5'", "tags.plant = 5 AND id = 'number'", "tags.other = 5"):
             cluster.run(*command, "--where", condition)
             assert "condition omits" not in cluster.last_stderr, (command, condition)
+    cluster.run("device", "list", "--where", "tags.plant = 5", "--filter", "id=n*")
+    assert "condition omits" not in cluster.last_stderr, cluster.last_stderr
 
 
 if __name__ == "__main__":

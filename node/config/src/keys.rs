@@ -240,9 +240,17 @@ pub fn find(key: &str) -> Option<&'static KeyDeclaration> {
     all().find(|key| key.parts() == (section, name))
 }
 
-/// Whether `key` limits what the cluster keeps, and the change lowers it.
+/// These limit future messages and sessions, or copies of data that remains.
+pub const DELETE_NOTHING: [&str; 4] = [
+    "archive.delete_after",
+    "limits.session_expiry_max",
+    "messages.ttl",
+    "messages.ttl_max",
+];
+
+/// Whether a change of `key` can delete stored data.
 pub fn shortens_retention(key: &str, from: &str, to: &str) -> bool {
-    let key = find(key).filter(|key| key.rule == DisagreementRule::Longest);
+    let key = find(key).filter(|key| key.rule == DisagreementRule::Longest && !DELETE_NOTHING.contains(&key.name));
     let magnitudes = key.and_then(|key| key.value_type.magnitude(from).zip(key.value_type.magnitude(to)));
     magnitudes.is_some_and(|(from, to)| to < from)
 }

@@ -10,7 +10,9 @@ use std::path::Path;
 use actors::id::is_or_replaces;
 use cluster::storage::identity::DirIdentity;
 use node_command::failure::{CliError, Exit};
-use node_config::{ConfigError, NodeConfig};
+use node_config::{ConfigError, NodeConfig, OTHER_VARIABLES};
+
+use crate::directory::ALLOW_DRILLS;
 
 pub const DATA_DIR: &str = "HOLDFAST_NODE_DATA_DIR";
 const PREFIX: &str = "HOLDFAST_";
@@ -83,13 +85,14 @@ pub fn ignored_by_temporary_cluster() -> Vec<String> {
     names.filter(|name| describes_deployment(name)).collect()
 }
 
-/// The variables that describe the deployment of the running node `pid`, and that this process lacks.
-pub fn lost_by_restart(pid: u32) -> Vec<String> {
+/// The variables that configure the running node `pid`, and that this process lacks.
+pub fn lost_by_restart(pid: u32) -> BTreeMap<String, String> {
     let variables = std::fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
     let variables = String::from_utf8_lossy(&variables);
-    let names = variables.split('\0').filter_map(|it| Some(it.split_once('=')?.0));
-    let lost = names.filter(|name| describes_deployment(name) && std::env::var_os(name).is_none());
-    lost.map(str::to_owned).collect()
+    let is_key = |name: &str| is_holdfast_variable(name) && !OTHER_VARIABLES.contains(&name) && name != ALLOW_DRILLS.0;
+    let variables = variables.split('\0').filter_map(|it| it.split_once('='));
+    let lost = variables.filter(|&(name, _)| is_key(name) && std::env::var_os(name).is_none());
+    lost.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
 }
 
 /// All variables of this process that a node reads, and the one through which it reports to systemd.

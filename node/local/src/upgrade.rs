@@ -12,6 +12,7 @@ use node_api::cluster::{RaisedLevelView, ShardProgressView};
 use node_api::health::ShardRow;
 use node_command::failure::{CliError, Exit};
 use node_command::progress::ProgressLine;
+use node_config::{keys, settings};
 
 use crate::access::{self, ClusterAccess};
 use crate::directory::{ClusterDirectory, NodeEntry};
@@ -53,14 +54,7 @@ pub async fn upgrade_nodes(
         {
             continue;
         }
-        for name in environment::lost_by_restart(running.pid) {
-            progress.note(&format!(
-                "warning: node {} runs with {name}, which is not set here, so it restarts without it; set the \
-                 variable and restart the node, or move the setting to {}",
-                node.id,
-                node.config.display()
-            ));
-        }
+        check_variables(node, running.pid, force, &progress)?;
         if !force {
             wait_until_healthy(target, &mut progress).await?;
             stop_check::wait_until_safe(target, node.id, HEALTHY_DEADLINE).await?;
@@ -85,6 +79,34 @@ pub async fn upgrade_nodes(
         ));
     }
     Ok((upgraded, survey))
+}
+
+/// A restarted node has the variables of this process, not those of its previous one.
+fn check_variables(node: &NodeEntry, pid: u32, force: bool, progress: &ProgressLine) -> Result<(), CliError> {
+    let (id, file) = (node.id, node.config.display());
+    for (name, value) in environment::lost_by_restart(pid) {
+        let with = environment::load_local(&node.config, &[(name.as_str(), value.as_str())]).ok();
+        let both = with.zip(environment::load_local(&node.config, &[]).ok());
+        let changes = both.map_or_else(Vec::new, |(with, without)| settings::changes(&with, &without));
+        let shortened = changes
+            .iter()
+            .find(|it| keys::shortens_retention(&it.key, &it.from, &it.to));
+        if let Some(change) = shortened.filter(|_| !force) {
+            let summary = format!("node {id} runs with {name}, which is not set here; it was not stopped");
+            let cause = format!(
+                "{} would fall from {} to {}, which deletes data",
+                change.key, change.from, change.to
+            );
+            return Err(CliError::new(Exit::BadInput, summary)
+                .because(cause)
+                .advise(format!("set the variable, move the setting to {file}, or pass --force")));
+        }
+        progress.note(&format!(
+            "warning: node {id} runs with {name}, which is not set here, so it restarts without it; set the variable \
+             and restart the node, or move the setting to {file}"
+        ));
+    }
+    Ok(())
 }
 
 /// Otherwise the first node would stay down.

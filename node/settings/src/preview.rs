@@ -84,8 +84,7 @@ impl DeletionPreview<'_> {
                     (ExcessCount { count, is_partial }, outcome),
                 )
             }
-            // These limit future messages and sessions, or copies of data that remains.
-            "archive.delete_after" | "limits.session_expiry_max" | "messages.ttl" | "messages.ttl_max" => return None,
+            _ if node_config::keys::DELETE_NOTHING.contains(&key) => return None,
             _ => ("data", (ExcessCount::UNKNOWN, "")),
         };
         let detail = match (found.count, found.is_partial) {

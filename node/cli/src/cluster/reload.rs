@@ -119,7 +119,7 @@ fn warn_of_shorter_retention<'a>(views: impl Iterator<Item = &'a ReloadView>) {
     for (key, from, to) in BTreeSet::from_iter(shortened.map(|it| (&it.key, &it.from, &it.to))) {
         output::warn(&format!(
             "warning: {key} falls from {from} to {to}. Data beyond it is deleted as soon as all nodes use it; to stop \
-             that, run `holdfast settings set {key} {from}`"
+             that, restore {from} in the files and reload again"
         ));
     }
 }

@@ -27,7 +27,7 @@ pub struct UpgradeArgs {
     /// Enable the new features of the version that all nodes run; rollback is impossible afterwards
     #[arg(long)]
     finish: bool,
-    /// Restart nodes even if the cluster is unhealthy or a shard would have no in-sync majority
+    /// Restart nodes even if the cluster is unhealthy, a shard would have no in-sync majority, or retention would fall
     #[arg(long, conflicts_with = "finish")]
     force: bool,
     #[command(flatten)]

@@ -57,7 +57,12 @@ impl DeviceListArgs {
     pub async fn run(self, format: Format) -> Result<(), CliError> {
         self.clone().print(format).await?;
         if self.cursor.is_none() {
-            warn_of_undecided_devices(&client(&self.target)?, self.condition.as_deref()).await;
+            warn_of_undecided_devices(
+                &client(&self.target)?,
+                self.condition.as_deref(),
+                self.filter.as_deref(),
+            )
+            .await;
         }
         Ok(())
     }

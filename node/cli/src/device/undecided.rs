@@ -7,19 +7,20 @@ use node_api::query::QueryBody;
 use crate::output;
 
 /// Costs a scan of the fleet if the condition reads a twin. Prints nothing if the fleet cannot be searched.
-pub async fn warn_of_undecided_devices(client: &ApiClient, condition: Option<&str>) {
+pub async fn warn_of_undecided_devices(client: &ApiClient, condition: Option<&str>, filter: Option<&str>) {
     let Some(undecided) = condition.and_then(undecided_condition) else {
         return;
     };
     let query = QueryBody {
         condition: Some(undecided.clone()),
+        filter: filter.map(str::to_owned),
         count: Some(true),
         ..QueryBody::default()
     };
     if let devices @ 1.. = client.count_devices(&query).await.map_or(0, |it| it.body.count) {
         output::warn(&format!(
-            "warning: the condition omits {devices} of the devices because it cannot compare their values, such as \
-             the text '5' with the number 5; CAST converts a value. This condition finds them: {undecided}"
+            "warning: the condition omits {devices} of the devices because their values cannot be converted or have \
+             another type, such as the text '5' instead of the number 5. This condition finds them: {undecided}"
         ));
     }
 }

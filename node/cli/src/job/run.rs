@@ -176,7 +176,7 @@ impl JobRunArgs {
     pub async fn run(self, output: OutputMode) -> Result<u8, CliError> {
         let job = self.job()?;
         let client = client(&self.target)?.with_deadline(DEADLINE).forced(self.force);
-        warn_of_undecided_devices(&client, job.get("where").and_then(Value::as_str)).await;
+        warn_of_undecided_devices(&client, job.get("where").and_then(Value::as_str), None).await;
         if self.dry_run {
             // The node reads every device that the job targets.
             let client = client.with_deadline(std::time::Duration::from_secs(65));

@@ -85,7 +85,7 @@ impl DeviceExportArgs {
 
     async fn write_json_lines(&self, out: impl Write) -> Result<ExportSummary, CliError> {
         let client = client(&self.target)?.with_deadline(REQUEST_DEADLINE);
-        warn_of_undecided_devices(&client, self.condition.as_deref()).await;
+        warn_of_undecided_devices(&client, self.condition.as_deref(), None).await;
         let (mut out, mut progress) = (BufWriter::new(out), ProgressLine::new());
         let (mut cursor, mut summary, mut attempt) = (None, ExportSummary::default(), 1);
         loop {
